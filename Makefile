@@ -1,5 +1,5 @@
 # Target names are a stable interface. Do not rename them.
-.PHONY: verify test-slow test-tools test-ignored check-macos deny fix proto programs interop acceptance baseline bench bench-peers bench-counts bench-detection bench-fleet bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify test-slow test-tools test-ignored check-macos deny fix proto programs interop acceptance baseline bench bench-peers bench-counts bench-detection bench-detector-counts bench-fleet bench-kmip bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
 # Binaries use the release profile by default. PROFILE=dev reuses the `cargo test` build: it also selects an example, so
 # that libraries get the same features as in that build.
@@ -24,18 +24,21 @@ test-slow:
 # Debian's age has no hybrid recipients. Installs age from conda-forge if micromamba is available, otherwise with Go.
 AGE_VERSION = 1.3.1
 AGE_PREFIX = $(CURDIR)/target/tools/age-$(AGE_VERSION)
+.PHONY: age
+age: $(AGE_PREFIX)/bin/age
 $(AGE_PREFIX)/bin/age:
 	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(AGE_PREFIX) -c conda-forge age=$(AGE_VERSION); } \
 		|| GOBIN=$(@D) go install filippo.io/age/cmd/age@v$(AGE_VERSION) filippo.io/age/cmd/age-keygen@v$(AGE_VERSION)
 
 # Runs every test that `cargo test` ignores: the slow ones, and those that need root or other programs. A missing
 # prerequisite fails. Functions named `regenerate_*` overwrite fixtures, and `child_process_main` is run by other tests.
+# The tests that run each benchmark once need LONG_TESTS=1.
 test-ignored: PROFILE = dev
-test-ignored: test-tools $(AGE_PREFIX)/bin/age
+test-ignored: test-tools age
 	$(BUILD) --bin chancery
 	disk=$$(mktemp -d) && mount -t tmpfs -o size=4m tmpfs $$disk && trap "umount -l $$disk; rmdir $$disk" EXIT && \
 		CHANCERY_SMALL_DISK=$$disk $(TEST_ENV) cargo test --workspace --locked --no-fail-fast --tests -- \
-		--ignored --skip ::regenerate_ --skip ::child_process_main
+		--ignored --skip ::regenerate_ --skip ::child_process_main $(if $(LONG_TESTS),,--skip _benchmarks_run)
 
 # Installs what the ignored tests and CI's fault scenarios need. Requires root, Debian or Ubuntu, and Python 3.
 TEST_VENV = $(CURDIR)/target/tools/test-venv
@@ -232,12 +235,18 @@ bench:
 	cargo build --profile dist --locked --package chancery-cli --package bench --bins
 	target/dist/bench $(BENCH_ARGS) $(if $(ETCD),--etcd $(ETCD))
 
-# Measures 10,000 simulated agents with 100,000 entries (docs/operate/capacity.md). Needs `ulimit -Hn` of 20000 or more.
-# For another size: FLEET_ARGS="--agents 1000 --entries 10000 --nodes 3". Set CHANCERY_BIN to choose the nodes' binary.
+# Measures three nodes with 25,000 agents and 250,000 workloads (docs/operate/capacity.md). Needs `ulimit -Hn` of 20000.
+# For another size: FLEET_ARGS="--agents 1000 --entries 10000 --nodes 1". Set CHANCERY_BIN to choose the nodes' binary.
 bench-fleet:
 	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
 	$(if $(CHANCERY_BENCH_BIN),,$(BUILD) --bin bench --package bench)
 	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) $(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) --fleet $(FLEET_ARGS)
+
+# Measures KMIP's Locate and Get with 16 and with 100,000 objects, and against PyKMIP's server (docs/BENCHMARKS.md).
+# For another size: KMIP_ARGS="--objects 10000". Set CHANCERY_BIN to choose the nodes' binary.
+bench-kmip:
+	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
+	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) python3 tests/acceptance/kmip_benchmark.py $(KMIP_ARGS)
 
 # Compares one node with Vault, and with SPIRE if SPIRE_SERVER_BIN is set. SPIRE_AGENT_BIN adds the agents. Writes the
 # first table and the chart of docs/BENCHMARKS.md, which also describes the variables. Requires Go. Installs Vault under
@@ -278,6 +287,15 @@ bench-detection:
 	cargo run --release --locked --package bench-detection -- simulate $(DETECTION_ARGS)
 	cargo run --release --locked --package bench-detection -- capacity
 
+# Counts the detector's instructions for the audit record of one call (docs/BENCHMARKS.md). Each case has 5,000 calls.
+bench-detector-counts: $(VALGRIND_PREFIX)/bin/valgrind
+	cargo build --release --locked --package bench-detection
+	for case in encrypt decrypt theft; do \
+		$< --quiet --tool=callgrind --toggle-collect=bench_detection::calls::measured \
+			--callgrind-out-file=target/detector-$$case.callgrind target/release/bench-detection calls $$case || exit 1; \
+		awk -v name=$$case '/^totals:/ { printf "%s: %d\n", name, $$2 / 5000 }' target/detector-$$case.callgrind; \
+	done
+
 # Scores the rate detector on a directory in the format of the Numenta Anomaly Benchmark: make bench-nab NAB=DIR.
 bench-nab:
 	$(if $(NAB),,$(error set NAB to a directory with data/ and labels/combined_windows.json))
@@ -290,7 +308,8 @@ chaos:
 	$(BUILD) --package chancery-cli --package chaos --bin chancery --bin chaos
 	$(BUILT)/chaos run --rounds $(or $(ROUNDS),0) $(CHAOS_ARGS)
 
-# Simulates power loss: each node runs on a loop-mounted disk that drops unsynced writes. Requires root and loop mounts.
+# Simulates power loss: each node runs on a loop-mounted disk that drops unsynced writes. Requires root, loop mounts and
+# strace.
 power-cut:
 	$(BUILD) --package chancery-cli --package chaos --bin chancery --bin chaos
 	$(BUILT)/chaos power-cut $(if $(ROUNDS),--rounds $(ROUNDS)) $(CHAOS_ARGS)

@@ -44,16 +44,15 @@ pub(crate) struct SnapshotTask<M: Machine> {
 }
 
 impl<M: Machine> Applier<M> {
-    /// Creates an applier from the `newest` valid snapshot, or from the machine's current state if there is none.
-    /// Blocks.
-    pub(crate) fn start(machine: M, snapshots: SnapshotStore, newest: Option<&SnapshotFile>) -> io::Result<Self> {
+    /// Creates an applier with the machine's current state.
+    pub(crate) fn new(machine: M, snapshots: SnapshotStore) -> Self {
         let (views, _) = watch::channel(Arc::new(View { applied: 0, state: machine.snapshot() }));
-        let membership = StoredMembership::default();
-        let mut applier = Self { machine, applied: None, membership, restoring: true, views, snapshots };
-        if let Some(file) = newest {
-            applier.load(file)?;
-        }
-        Ok(applier)
+        Self { machine, applied: None, membership: StoredMembership::default(), restoring: true, views, snapshots }
+    }
+
+    /// Loads `file` at startup, unless it is loaded already. Blocks.
+    pub(crate) fn restore(&mut self, file: &SnapshotFile) -> io::Result<()> {
+        if self.applied.is_some() && self.meta() == *file.meta() { Ok(()) } else { self.load(file) }
     }
 
     pub(crate) fn views(&self) -> ViewSender<M> {

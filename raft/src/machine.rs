@@ -38,7 +38,7 @@ pub trait Machine: Send + Sync + 'static {
     fn write_snapshot(snapshot: &Self::Snapshot, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>;
 
     /// Replaces the state with one written by [`Machine::write_snapshot`]. After an error the state is unspecified, and
-    /// the caller must discard it or stop the node.
+    /// the caller must read another snapshot, discard the machine or stop the node.
     ///
     /// # Errors
     /// Fails if the input is not a valid state.

@@ -54,7 +54,7 @@ impl StoreBuilder<TypeConfig, LogStore, Applier<LastPayloadMachine>, tempfile::T
         let config = config(dir.path());
         let log = log::open(&config, Arc::new(PlaintextCipher)).unwrap();
         let snapshots = snapshot_store(&config);
-        let applier = Applier::start(LastPayloadMachine::default(), snapshots, None).unwrap();
+        let applier = Applier::new(LastPayloadMachine::default(), snapshots);
         Ok((dir, log, applier))
     }
 }

@@ -9,7 +9,7 @@ use crate::cipher::RecordCipher;
 use crate::config::{APPLY_BATCH, Config, PAYLOAD_BYTES_MAX};
 use crate::error::OpenError;
 use crate::machine::Machine;
-use crate::startup::open_files;
+use crate::startup::{newest_verified, open_files};
 use crate::type_config::Payload;
 
 /// Loads the newest snapshot into `machine` and applies every log entry after it. Blocks.
@@ -20,7 +20,8 @@ use crate::type_config::Payload;
 /// # Errors
 /// If the files are damaged or belong to another node, or no snapshot reaches the start of the log.
 pub fn replay<M: Machine>(config: &Config, machine: &mut M, cipher: Arc<dyn RecordCipher>) -> Result<(), OpenError> {
-    let (log, snapshots, newest) = open_files(config, cipher)?;
+    let (log, snapshots) = open_files(config, cipher)?;
+    let newest = newest_verified(config, &snapshots)?;
     let snapshot_log_id = newest.as_ref().and_then(|file| file.meta().last_log_id);
     if let Some(purged) = log.purged().filter(|purged| snapshot_log_id < Some(*purged)) {
         let reason = "no other node can supply one".to_owned();

@@ -37,17 +37,29 @@ pub(crate) async fn open<M: Machine>(
     known_members: &Members,
 ) -> Result<NodeStorage<M>, OpenError> {
     let settings = config.clone();
-    let (mut log, snapshots, newest) = run_blocking(move || open_files(&settings, cipher)).await?;
+    let (mut log, snapshots, mut applier, newest) = run_blocking(move || {
+        let (log, snapshots) = open_files(&settings, cipher)?;
+        let mut applier = Applier::new(machine, snapshots.clone());
+        // Loading authenticates every record, so a separate verification is needed only to explain a failure. A failed
+        // load must be followed by another one, which only a purged log ensures.
+        let unverified = log.purged().and_then(|_| snapshots.newest().ok()?);
+        let newest = match unverified.filter(|file| applier.restore(file).is_ok()) {
+            None => newest_verified(&settings, &snapshots)?,
+            loaded => loaded,
+        };
+        Ok((log, snapshots, applier, newest))
+    })
+    .await?;
     let newest = match log.purged() {
         Some(purged) if last_log_id(newest.as_ref()) < Some(purged) => {
             Some(repair(config, &mut log, &snapshots, purged, pool, known_members).await?)
         }
         _ => newest,
     };
-    let (dir, applier_snapshots) = (config.snapshot_dir(), snapshots.clone());
+    let context = format!("cannot load the newest snapshot in `{}`", config.snapshot_dir().display());
     let applier = run_blocking(move || {
-        Applier::start(machine, applier_snapshots, newest.as_ref())
-            .map_err(OpenError::io(format!("cannot load the newest snapshot in `{}`", dir.display())))
+        newest.map_or(Ok(()), |file| applier.restore(&file)).map_err(OpenError::io(context))?;
+        Ok(applier)
     })
     .await?;
     let (settings, dir) = (config.clone(), config.dir.display().to_string());
@@ -62,15 +74,18 @@ pub(crate) async fn open<M: Machine>(
 pub(crate) fn open_files(
     config: &Config,
     cipher: Arc<dyn RecordCipher>,
-) -> Result<(LogStore, SnapshotStore, Option<SnapshotFile>), OpenError> {
+) -> Result<(LogStore, SnapshotStore), OpenError> {
     let dir = config.snapshot_dir();
     let log = log::open(config, Arc::clone(&cipher))?;
     let local_node = LocalNode { cluster: config.cluster, node: config.node };
-    let io_error = |context: &'static str| OpenError::io(format!("{context} `{}`", dir.display()));
     let snapshots = SnapshotStore::open(dir.clone(), SnapshotCipher { local_node, inner: cipher })
-        .map_err(io_error("cannot open the snapshots in"))?;
-    let newest = snapshots.newest_verified().map_err(io_error("cannot read the snapshots in"))?;
-    Ok((log, snapshots, newest))
+        .map_err(OpenError::io(format!("cannot open the snapshots in `{}`", dir.display())))?;
+    Ok((log, snapshots))
+}
+
+pub(crate) fn newest_verified(config: &Config, snapshots: &SnapshotStore) -> Result<Option<SnapshotFile>, OpenError> {
+    let context = format!("cannot read the snapshots in `{}`", config.snapshot_dir().display());
+    snapshots.newest_verified().map_err(OpenError::io(context))
 }
 
 /// Fetches a snapshot from a peer that covers the log up to `purged`.

@@ -31,7 +31,7 @@ def all_steps(seed):
     steps = {
         "advisories": "make advisories",
         "macos": "make check-macos",
-        "long-tests": f"{long_tests} make test-slow",
+        "long-tests": f"{long_tests} make test-ignored",
         "single-admin": f"{long_tests} cargo test --workspace --locked --test it single_admin::",
         "model": "make model",
         "sim-state": f"SEED={seed} SEEDS=20000 LONG_SEEDS=500 cargo test --locked --profile sim --package sim seeds::",

@@ -92,6 +92,9 @@ impl Attributes {
             | Action::VerifyMac
             | Action::EncryptForSubject
             | Action::DecryptForSubject
+            | Action::ExportKmipObject
+            | Action::EncryptWithKmipObject
+            | Action::DecryptWithKmipObject
             | Action::AsymmetricDecrypt => Self::of(&[A::EncryptionContext, A::Recipient, A::Vault]),
             Action::CreateKey
             | Action::ImportKey

@@ -56,6 +56,7 @@ pub const NODE: &[Action] = &[
     Action::PruneAuditLog,
     Action::ReportArchived,
     Action::ReportDelivered,
+    Action::ReportUnsynced,
     Action::SettleDeparture,
     Action::AdvanceRootKey,
     Action::ReleaseRoot,
@@ -165,6 +166,7 @@ pub const fn role_policy(role: Role) -> &'static str {
         Role::Auditor => include_str!("../cedar/roles/auditor.cedar"),
         Role::Deliverer => include_str!("../cedar/roles/deliverer.cedar"),
         Role::Deployer => include_str!("../cedar/roles/deployer.cedar"),
+        Role::KmipClient => include_str!("../cedar/roles/kmip-client.cedar"),
     }
 }
 

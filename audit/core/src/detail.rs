@@ -38,7 +38,7 @@ pub struct DetailError;
 /// Name of the field that counts the fields that did not fit.
 const OMITTED_FIELD: &str = "omitted";
 /// The fields that say who asked for a call and who allowed it. In a full record, each displaces the last other field.
-const KEPT_FIELDS: [&str; 4] = ["approval", "approved_by", "policy", "requested_by"];
+const KEPT_FIELDS: [&str; 5] = ["approval", "approved_by", "caller_certificate", "policy", "requested_by"];
 /// Maximum length of a field name.
 const NAME_BYTES_MAX: usize = 64;
 /// Worst-case leaf size: all detail fields and the record's three other texts at maximum length, plus JSON overhead.

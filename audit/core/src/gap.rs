@@ -11,7 +11,7 @@ pub struct Gap {
     pub log: LogName,
     /// Index of the first missing record.
     pub start: u64,
-    /// Index after the last missing record. Equal to `start` for [`GapCause::UnknownTail`].
+    /// Index after the last missing record. Equal to `start` if their number is unknown.
     pub end: u64,
     /// Why the records are missing.
     pub cause: GapCause,
@@ -31,6 +31,8 @@ named_enum! {
         /// The records were committed, but their node was removed or their file was deleted before another node copied
         /// them.
         Lost = "lost",
+        /// The node lost power or its disk while it deferred syncs, so records just before `start` may be missing.
+        Unsynced = "unsynced",
         /// The records should be present, but are not.
         Missing = "missing",
     }
@@ -53,6 +55,9 @@ impl std::fmt::Display for Gap {
             GapCause::NotRestored => "were not in the backup that the cluster was restored from",
             GapCause::Lost => "were lost before another node copied them",
             GapCause::Missing => "are missing",
+            GapCause::Unsynced => {
+                return write!(f, "{log} lost power or its disk: unsynced records before {start} may be missing");
+            }
             GapCause::UnknownTail => {
                 return write!(f, "{log} was removed by force: any records from {start} on are lost");
             }

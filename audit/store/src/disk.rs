@@ -6,10 +6,14 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
 /// Number of zero bytes preallocated after the last record. If the file does not grow, a sync writes only the records.
 /// On ext4, with one record per sync, that takes 129 to 194 µs instead of 217 to 246 µs, and half the CPU time.
 const PREALLOCATE_BYTES: usize = 256 * 1_024;
+
+/// Makes all bytes durable that were appended to a file before the call. Another thread may append meanwhile.
+pub(super) type SyncFn = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
 
 /// Creates, opens and publishes segment files.
 pub(super) trait Disk: Send + Sync + 'static {
@@ -25,8 +29,8 @@ pub(super) trait Disk: Send + Sync + 'static {
 pub(super) trait LogFile: Send {
     /// Appends all of `bytes`. After an error, some of them may have been written.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
-    /// Makes all appended bytes durable.
-    fn sync(&mut self) -> io::Result<()>;
+    /// Returns the function that syncs the file.
+    fn sync_fn(&self) -> SyncFn;
     /// Truncates the file to `len` bytes.
     fn truncate(&mut self, len: u64) -> io::Result<()>;
 }
@@ -35,7 +39,7 @@ pub(super) trait LogFile: Send {
 pub(super) struct RealDisk;
 
 struct RealFile {
-    file: File,
+    file: Arc<File>,
     /// Offset of the next record.
     len: u64,
     /// End offset of the preallocated zeros.
@@ -44,11 +48,12 @@ struct RealFile {
 
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>> {
-        Ok(Box::new(RealFile { file: File::create(path)?, len: 0, allocated_len: 0 }))
+        Ok(Box::new(RealFile { file: Arc::new(File::create(path)?), len: 0, allocated_len: 0 }))
     }
 
     fn open(&self, path: &Path, len: u64) -> io::Result<Box<dyn LogFile>> {
-        let mut log_file = RealFile { file: OpenOptions::new().write(true).open(path)?, len, allocated_len: len };
+        let file = Arc::new(OpenOptions::new().write(true).open(path)?);
+        let mut log_file = RealFile { file, len, allocated_len: len };
         log_file.truncate(len)?;
         // Sync the truncation before appending, or a crash could bring back old bytes after the new ones.
         log_file.file.sync_all()?;
@@ -72,8 +77,9 @@ impl LogFile for RealFile {
         Ok(())
     }
 
-    fn sync(&mut self) -> io::Result<()> {
-        self.file.sync_data()
+    fn sync_fn(&self) -> SyncFn {
+        let file = Arc::clone(&self.file);
+        Arc::new(move || file.sync_data())
     }
 
     fn truncate(&mut self, len: u64) -> io::Result<()> {

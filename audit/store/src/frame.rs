@@ -48,6 +48,7 @@ pub(super) struct FrameHeader {
 /// A verified frame.
 pub(super) struct Frame<'a> {
     pub(super) leaf: &'a [u8],
+    leaf_hash: Hash,
     pub(super) synced: u64,
     /// The chain hash that the next frame links to.
     pub(super) chain: Chain,
@@ -73,7 +74,7 @@ impl Tail {
     pub(super) fn read_frame<'a>(&mut self, bytes: &'a [u8]) -> Option<Frame<'a>> {
         let frame = read(&self.chain, bytes)?;
         self.chain = frame.chain;
-        self.frontier.push(frame.leaf);
+        self.frontier.append(frame.leaf_hash);
         Some(frame)
     }
 }
@@ -134,7 +135,8 @@ pub(super) fn read<'a>(previous: &Chain, bytes: &'a [u8]) -> Option<Frame<'a>> {
     let (leaf, rest) = rest.split_at_checked(leaf_bytes)?;
     let chain = *rest.first_chunk::<CHAIN_BYTES>()?;
     let len = FRAME_HEADER_BYTES + leaf_bytes + CHAIN_BYTES;
-    (next_chain(previous, synced, leaf_hash(leaf)) == chain).then_some(Frame { leaf, synced, chain, len })
+    let leaf_hash = leaf_hash(leaf);
+    (next_chain(previous, synced, leaf_hash) == chain).then_some(Frame { leaf, leaf_hash, synced, chain, len })
 }
 
 /// Returns true if a later frame proves that record `index` was durable. Such a frame is valid and was written when

@@ -1,4 +1,4 @@
-//! The node's audit store. No response is sent before its audit record is durable here (invariant 6).
+//! The node's audit store. No response is sent before its audit record is written here (invariant 6).
 //!
 //! The store holds the `cluster` log, which `apply` produces, this node's own log, and any copies of other nodes'
 //! logs. Each log has a thread that syncs queued records in batches ([`writer`]) to an uncompressed segment ([`raw`]).
@@ -17,6 +17,7 @@ mod group_commit;
 mod index;
 mod log;
 mod maintenance;
+mod marker;
 mod open;
 mod proofs;
 mod query;
@@ -25,6 +26,7 @@ mod recover;
 mod reserve;
 mod search;
 mod summary;
+mod syncer;
 mod writer;
 
 #[cfg(test)]
@@ -34,6 +36,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use audit::{Chunk, Event, Frontier, Hash, Head, LogName, Record};
 use daemon::DiskWrites;
@@ -48,9 +51,9 @@ pub use proofs::InclusionProof;
 pub use query::{OutcomeKind, Query};
 use reserve::Reserve;
 pub use search::Page;
+pub use syncer::Observer;
 use tokio::sync::watch;
 use types::limits::PAGE_SIZE_MAX;
-pub use writer::Observer;
 use writer::WriterOptions;
 
 /// Number of uncompressed segments of a log, including the open one, above which [`AuditStore::insert`] compresses.
@@ -71,6 +74,15 @@ pub struct Position {
     pub index: u64,
 }
 
+/// What [`AuditStore::append`] waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Durability {
+    /// The record is synced, and can be read.
+    Synced,
+    /// The record is written, so it survives a crash of the process. A few milliseconds later, it is synced.
+    Written,
+}
+
 struct Shared {
     dir: PathBuf,
     options: Arc<WriterOptions>,
@@ -83,21 +95,53 @@ struct Shared {
     budget_bytes: u64,
     /// Serializes changes to the set of logs and closed segments. The value is true once the store is closed.
     maintenance: Mutex<bool>,
+    possible_loss: Mutex<Option<u64>>,
 }
 
 impl AuditStore {
-    /// Appends an event to this node's log and resolves when it is durable. Only then may the response be sent.
-    /// Dropping the future does not remove a queued record.
+    /// Appends an event to this node's log and resolves once it is synced or written. Only then may the response be
+    /// sent. Dropping the future does not remove a queued record.
     ///
     /// # Errors
     /// Fails if the record could not be made durable. The response must then not be sent.
-    pub fn append(&self, event: Event) -> impl Future<Output = Result<Position, AuditUnavailable>> {
+    pub fn append(&self, event: Event, until: Durability) -> impl Future<Output = Result<Position, AuditUnavailable>> {
         // The event is boxed before the future is created, or every enclosing future would reserve space for it.
         let event = Box::new(event);
         async move {
-            let index = self.shared.own.append_event(event).await?.recorded().await?;
+            let index = self.shared.own.append_event(event, until).await?.recorded().await?;
             Ok(Position { log: self.node_log(), index })
         }
+    }
+
+    /// Waits until every record that [`AuditStore::append`] has acknowledged is synced.
+    ///
+    /// # Errors
+    /// Fails if the log is closed or has failed.
+    pub async fn sync(&self) -> Result<(), AuditUnavailable> {
+        self.shared.own.append_leaves(0, Vec::new()).await?.recorded().await.map(drop)
+    }
+
+    /// Returns for how long an acknowledged record has been waiting for its sync, or zero.
+    #[must_use]
+    pub fn sync_lag(&self) -> Duration {
+        self.shared.own.syncer.backlog_age().unwrap_or_default()
+    }
+
+    /// Returns the index before which this node's log may have lost unsynced records, as in a power cut. Every record
+    /// waits for its sync until [`AuditStore::clear_possible_loss`] is called.
+    #[must_use]
+    pub fn possible_loss(&self) -> Option<u64> {
+        *self.shared.possible_loss.lock()
+    }
+
+    /// Forgets the possible loss, once the cluster has recorded it.
+    pub async fn clear_possible_loss(&self) {
+        let clear = |shared: &Shared| {
+            let _guard = shared.lock_for_maintenance()?;
+            let index = shared.possible_loss.lock().take();
+            Ok(index.inspect(|_| shared.own.syncer.marker.remove()))
+        };
+        let _ = self.run_blocking(clear).await;
     }
 
     /// Queues leaves for the cluster log, starting at index `first`. Waits only for queue capacity, so a single caller
@@ -199,13 +243,13 @@ impl AuditStore {
     /// failed sync.
     #[must_use]
     pub fn has_failed(&self) -> bool {
-        self.shared.own.has_failed() || self.shared.cluster.has_failed()
+        [&self.shared.own, &self.shared.cluster].iter().any(|log| log.syncer.failure.get().is_some())
     }
 
     /// Returns the writes to this node's log and those to the cluster log, so that the caller can detect a hung disk.
     #[must_use]
     pub fn disk_writes(&self) -> [DiskWrites; 2] {
-        [self.shared.own.writes.clone(), self.shared.cluster.writes.clone()]
+        [self.shared.own.syncer.writes.clone(), self.shared.cluster.syncer.writes.clone()]
     }
 
     /// Returns the durable head of a log stored on this node. Only a durable head may be committed to Raft.
@@ -217,7 +261,7 @@ impl AuditStore {
     /// Subscribes to the tree of a log's durable records. A subscriber reads from its last index up to the new size.
     #[must_use]
     pub fn subscribe(&self, log: LogName) -> Option<watch::Receiver<Frontier>> {
-        self.shared.log(log).ok().map(|log| log.subscribe())
+        self.shared.log(log).ok().map(|log| log.syncer.durable.subscribe())
     }
 
     /// Returns the ranges before the end of a log that are neither stored nor pruned.

@@ -2,31 +2,30 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Thread;
 
 use audit::{Chunk, Event, Frontier, Head, LogName, Record};
-use daemon::{DiskWrites, wake_batch};
+use daemon::wake_batch;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use types::limits::AUDIT_QUEUE_MAX;
 
+use crate::Durability;
 use crate::error::{AuditUnavailable, OpenError, ReadError};
 use crate::files::LogFiles;
 use crate::group_commit::{GroupCommit, GroupSize};
+use crate::marker::Marker;
 use crate::recover::recover;
 use crate::reserve::Reserve;
-use crate::writer::{Job, Observer, Writer, WriterOptions};
+use crate::syncer::{Observer, Syncer};
+use crate::writer::{Job, Writer, WriterOptions};
 
 /// An open log.
 pub(super) struct Log {
     name: LogName,
     pub(super) files: Arc<LogFiles>,
-    /// The tree of the durable records. Its root is computed on demand, because most syncs are never asked for it.
-    durable: watch::Receiver<Frontier>,
+    pub(super) syncer: Arc<Syncer>,
     group_size: GroupSize,
-    failed: Arc<AtomicBool>,
-    pub(super) writes: DiskWrites,
     /// `None` once the log is closed.
     jobs: Mutex<Option<mpsc::Sender<Job>>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
@@ -61,46 +60,38 @@ impl Log {
         committed: &Head,
         observer: Option<Observer>,
     ) -> Result<Self, OpenError> {
-        let recovered = recover(&*options.disk, &dir.join(committed.log.to_string()), committed)?;
+        let (name, log_dir) = (committed.log, dir.join(committed.log.to_string()));
+        let marker = Marker::new(&log_dir);
+        let recovered = recover(&*options.disk, &log_dir, committed).inspect_err(|_| marker.invalidate())?;
         if recovered.truncated_bytes > 0 {
             tracing::warn!(log = %committed.log, bytes = recovered.truncated_bytes, "truncated a torn write at the end of the audit log");
         }
-        let writer = Writer::new(Arc::clone(options), reserve.cloned(), recovered);
-        let (files, failed) = (writer.files(), writer.failed());
-        let (durable_tx, durable) = watch::channel(writer.frontier().clone());
+        let syncer = Arc::new(Syncer::new(name, recovered.tail.frontier.clone(), marker, observer));
+        let writer = Writer::new(Arc::clone(options), reserve.cloned(), recovered, Arc::clone(&syncer));
+        let files = Arc::clone(&writer.files);
         let (group, group_size) = GroupCommit::new(options.group_wait_max);
         let (jobs, job_rx) = mpsc::channel(AUDIT_QUEUE_MAX);
-        let (name, writes) = (committed.log, writer.writes.clone());
         let thread = std::thread::Builder::new()
             .name(format!("audit-{name}"))
-            .spawn(move || writer.run(job_rx, group, &durable_tx, observer.as_ref()))
+            .spawn(move || writer.run(job_rx, group))
             .map_err(OpenError::io(dir))?;
         let (jobs, writer) = (Mutex::new(Some(jobs)), thread.thread().clone());
-        Ok(Self { name, files, durable, group_size, failed, writes, jobs, thread: Mutex::new(Some(thread)), writer })
+        Ok(Self { name, files, syncer, group_size, jobs, thread: Mutex::new(Some(thread)), writer })
     }
 
     /// Returns the durable head.
     pub(super) fn head(&self) -> Head {
-        self.durable.borrow().head(self.name)
+        self.syncer.durable.borrow().head(self.name)
     }
 
     /// Returns the number of durable records.
     pub(super) fn size(&self) -> u64 {
-        self.durable.borrow().size()
-    }
-
-    /// Whether the writer has stopped accepting records after a disk error.
-    pub(super) fn has_failed(&self) -> bool {
-        self.failed.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn subscribe(&self) -> watch::Receiver<Frontier> {
-        self.durable.clone()
+        self.syncer.durable.borrow().size()
     }
 
     /// Queues an event. Waits only for queue capacity, not for the sync.
-    pub(super) async fn append_event(&self, event: Box<Event>) -> Result<Receipt, AuditUnavailable> {
-        self.submit(|done| Job::Event(event, done)).await
+    pub(super) async fn append_event(&self, event: Box<Event>, until: Durability) -> Result<Receipt, AuditUnavailable> {
+        self.submit(|done| Job::Event(event, until, done)).await
     }
 
     /// Queues leaves. Waits only for queue capacity, not for the sync.

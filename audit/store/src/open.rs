@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use audit::{Head, LogName};
 use parking_lot::{Mutex, RwLock};
@@ -14,7 +15,8 @@ use crate::group_commit::GROUP_WAIT_MAX;
 use crate::index::Index;
 use crate::log::Log;
 use crate::reserve::Reserve;
-use crate::writer::{Observer, WriterOptions};
+use crate::syncer::Observer;
+use crate::writer::WriterOptions;
 use crate::{AuditStore, OpenError, Shared, files};
 
 /// The default budget of the logs, as a percentage of the file system's size.
@@ -23,6 +25,7 @@ const BUDGET_PERCENT_DEFAULT: u64 = 40;
 const RESERVE_DIVISOR: u64 = 16;
 /// The segment size is at most the budget divided by this, so that uncompressed segments take little of the budget.
 const SEGMENT_DIVISOR: u64 = 64;
+const UNSYNCED_AGE_MAX: Duration = Duration::from_millis(100);
 
 /// An audit store in which this node's own log is not open yet.
 ///
@@ -97,7 +100,9 @@ impl PartialAuditStore {
         let logs = copies.into_iter().map(Arc::new).chain([Arc::clone(&own), Arc::clone(&cluster)]);
         let logs = RwLock::new(logs.map(|log| (log.files.log, log)).collect::<BTreeMap<_, _>>());
         let (index, maintenance) = (Index::new(&dir), Mutex::new(false));
-        let shared = Shared { dir, options, own, cluster, logs, index, reserve, budget_bytes, maintenance };
+        let possible_loss = Mutex::new(own.syncer.marker.possible_loss(own.size()));
+        let shared =
+            Shared { dir, options, own, cluster, logs, index, reserve, budget_bytes, maintenance, possible_loss };
         Ok(AuditStore { shared: Arc::new(shared) })
     }
 
@@ -124,7 +129,8 @@ impl PartialAuditStore {
         let reserve = Arc::new(Reserve::open(&path, reserve_bytes).map_err(OpenError::io(&path))?);
 
         let segment_bytes = AUDIT_SEGMENT_BYTES_MAX.min(budget_bytes / SEGMENT_DIVISOR);
-        let mut options = WriterOptions { disk: Arc::new(RealDisk), segment_bytes, group_wait_max: GROUP_WAIT_MAX };
+        let (group_wait_max, unsynced_age_max) = (GROUP_WAIT_MAX, UNSYNCED_AGE_MAX);
+        let mut options = WriterOptions { disk: Arc::new(RealDisk), segment_bytes, group_wait_max, unsynced_age_max };
         configure(&mut options);
         let (options, own) = (Arc::new(options), LogName::Node(node));
         let cluster = Log::open(&options, Some(&reserve), dir, cluster_head, None)?;

@@ -71,7 +71,7 @@ pub(super) fn create_segment(disk: &dyn Disk, files: &LogFiles, tail: &Tail) -> 
     create_dir_durably(&files.dir)?;
     let mut file = disk.create(&temporary)?;
     file.append(&header)?;
-    file.sync()?;
+    file.sync_fn()()?;
     disk.publish(&temporary, &path)?;
     let segment = Arc::new(RawSegment::open(&files.dir, first, Layout::new(tail, header.len() as u64))?);
     files.insert(Segment::Raw(Arc::clone(&segment)));

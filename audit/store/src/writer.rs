@@ -1,4 +1,5 @@
-//! The writer thread of a log. It drains the queue, writes the batch, syncs once, and then notifies the callers.
+//! The writer thread of a log. It drains the queue, writes the batch, syncs once, and then notifies the callers. If
+//! every record of the batch allows it, the sync is deferred ([`crate::syncer`]).
 //!
 //! A failed sync disables the log until restart, because the kernel may have dropped the dirty pages and would report
 //! success on the next sync. A failed write fails only its own batch: the file is truncated, and the log continues once
@@ -6,15 +7,15 @@
 
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use audit::{Event, Frontier, LogName};
-use daemon::{DiskWrites, wake_batch};
-use tokio::sync::{mpsc, oneshot, watch};
+use daemon::wake_batch;
+use tokio::sync::{mpsc, oneshot};
 use types::limits::{AUDIT_BATCH_BYTES, AUDIT_BATCH_MAX, AUDIT_LEAF_BYTES_MAX};
 
+use crate::Durability;
 use crate::disk::Disk;
 use crate::error::AuditUnavailable;
 use crate::files::{LogFiles, Segment, remove_if_present};
@@ -23,22 +24,20 @@ use crate::group_commit::GroupCommit;
 use crate::raw::{Layout, RawSegment};
 use crate::recover::{ActiveSegment, RecoveredLog, create_segment};
 use crate::reserve::Reserve;
+use crate::syncer::{Syncer, WrittenBatch};
 
-/// Tells a caller that its records are durable, with the index of the first.
+/// Tells a caller that its records are as durable as it asked, with the index of the first.
 pub(super) type CompletionSender = oneshot::Sender<Result<u64, AuditUnavailable>>;
 
 /// Records to be made durable.
 pub(super) enum Job {
     /// An event of this node, which is assigned the next index.
-    Event(Box<Event>, CompletionSender),
+    Event(Box<Event>, Durability, CompletionSender),
     /// Leaves from `apply` or another node, with the index of the first. Leaves that are already stored are skipped.
     Leaves(u64, Vec<Vec<u8>>, CompletionSender),
     /// Closes the current segment. The next one starts at the given frontier if that is beyond the end of the log.
     Rotate(Frontier, CompletionSender),
 }
-
-/// A callback that receives events once they are durable, with the index of the first. It must not block.
-pub type Observer = Box<dyn Fn(u64, &[Event]) + Send>;
 
 /// The settings that all writers of a store share.
 pub(super) struct WriterOptions {
@@ -47,23 +46,22 @@ pub(super) struct WriterOptions {
     pub(super) segment_bytes: u64,
     /// The longest wait for more records after a sync.
     pub(super) group_wait_max: Duration,
+    /// No sync is deferred while an unsynced record is this old.
+    pub(super) unsynced_age_max: Duration,
 }
 
 /// Appends to one log.
 pub(super) struct Writer {
     log: LogName,
     options: Arc<WriterOptions>,
-    files: Arc<LogFiles>,
+    pub(super) files: Arc<LogFiles>,
     active: ActiveSegment,
-    /// The durable end of the log.
+    /// The end of the written records, and its offset in the active segment.
     tail: Tail,
+    offset: u64,
     /// `None` for a copy of another node's log, which must not use the space reserved for this node's records.
     reserve: Option<Arc<Reserve>>,
-    /// The reason why the log is disabled, if it is.
-    failure: Option<String>,
-    /// Set together with `failure`, for other threads.
-    failed: Arc<AtomicBool>,
-    pub(super) writes: DiskWrites,
+    syncer: Arc<Syncer>,
 }
 
 /// Records that are written and synced together.
@@ -78,6 +76,8 @@ struct Batch {
     rotation: Option<(Frontier, CompletionSender)>,
     waiters: Vec<(CompletionSender, u64)>,
     events: Vec<Event>,
+    /// Whether no job has to wait for the sync.
+    is_deferred: bool,
 }
 
 impl Batch {
@@ -92,44 +92,19 @@ impl Batch {
 }
 
 impl Writer {
-    pub(super) fn new(options: Arc<WriterOptions>, reserve: Option<Arc<Reserve>>, recovered: RecoveredLog) -> Self {
+    pub(super) fn new(
+        options: Arc<WriterOptions>,
+        reserve: Option<Arc<Reserve>>,
+        recovered: RecoveredLog,
+        syncer: Arc<Syncer>,
+    ) -> Self {
         let RecoveredLog { files, tail, active, truncated_bytes: _ } = recovered;
-        let (log, files) = (files.log, Arc::new(files));
-        Self {
-            log,
-            options,
-            files,
-            active,
-            tail,
-            reserve,
-            failure: None,
-            failed: Arc::default(),
-            writes: DiskWrites::default(),
-        }
+        let (log, offset) = (files.log, active.segment.len());
+        Self { log, options, files: Arc::new(files), active, tail, offset, reserve, syncer }
     }
 
-    pub(super) fn files(&self) -> Arc<LogFiles> {
-        Arc::clone(&self.files)
-    }
-
-    /// A flag that is set once this writer accepts no more records.
-    pub(super) fn failed(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.failed)
-    }
-
-    /// Returns the tree of the durable records.
-    pub(super) const fn frontier(&self) -> &Frontier {
-        &self.tail.frontier
-    }
-
-    /// Processes jobs until all senders are dropped. After each sync, updates `durable` and calls `observer`.
-    pub(super) fn run(
-        mut self,
-        mut jobs: mpsc::Receiver<Job>,
-        mut group: GroupCommit,
-        durable: &watch::Sender<Frontier>,
-        observer: Option<&Observer>,
-    ) {
+    /// Processes jobs until all senders are dropped.
+    pub(super) fn run(mut self, mut jobs: mpsc::Receiver<Job>, mut group: GroupCommit) {
         let waker = wake_batch::waker();
         while let Some(job) = next_job(&mut jobs, &waker) {
             let mut batch = self.new_batch();
@@ -139,54 +114,56 @@ impl Writer {
             {
                 self.stage(&mut batch, job);
             }
-            let Batch { tail, synced, bytes, layout, rotation, waiters, events, .. } = batch;
-            let result = self.commit(&bytes, tail, layout);
-            // Count before notifying, or a caller that returns at once would be counted twice.
-            let callers = events.len() + jobs.len();
-            if result.is_ok() {
-                durable.send_replace(self.frontier().clone());
-                observer.inspect(|observe| observe(synced, &events));
-            }
+            let Batch { tail, bytes, layout, rotation, waiters, events, is_deferred, .. } = batch;
+            let event_count = events.len();
+            let result = self.commit(&bytes, tail, layout, events, is_deferred);
+            // Count before notifying, or a caller that returns at once would be counted twice. Callers that do not wait
+            // for a sync gain nothing from a group.
+            let callers = (!is_deferred).then(|| event_count + jobs.len());
             for (done, first) in waiters {
                 // The caller may have stopped waiting. Its record stays in the log.
                 let _ = done.send(result.clone().map(|()| first));
             }
             if let Some((start, done)) = rotation {
                 let result = self.rotate(start);
-                durable.send_replace(self.frontier().clone());
                 let _ = done.send(result.map(|()| self.tail.frontier.size()));
-            } else if result.is_ok() && self.active.segment.len() >= self.options.segment_bytes {
+            } else if result.is_ok() && self.offset >= self.options.segment_bytes {
                 // After a failure the current segment keeps growing, until a later attempt succeeds.
                 let _ = self.rotate(Frontier::new());
             }
-            group.wait(callers, &jobs);
+            if let Some(callers) = callers {
+                group.wait(callers, &jobs);
+            }
         }
+        self.syncer.close();
         self.trim_preallocation();
     }
 
     /// Trims the preallocated zeros from a segment that gets no more records. A failure is harmless.
     fn trim_preallocation(&mut self) {
-        if self.failure.is_none() {
-            let _ = self.active.file.truncate(self.active.segment.len());
+        if self.syncer.check_enabled().is_ok() {
+            let _ = self.active.file.truncate(self.offset);
         }
     }
 
     fn new_batch(&self) -> Batch {
         Batch {
             tail: self.tail.clone(),
-            synced: self.tail.frontier.size(),
+            synced: self.syncer.durable.borrow().size(),
             bytes: Vec::new(),
-            offset: self.active.segment.len(),
+            offset: self.offset,
             layout: Layout::default(),
             rotation: None,
             waiters: Vec::new(),
             events: Vec::new(),
+            is_deferred: true,
         }
     }
 
     fn stage(&self, batch: &mut Batch, job: Job) {
+        batch.is_deferred &= matches!(job, Job::Event(_, Durability::Written, _));
         match job {
-            Job::Event(event, done) => {
+            Job::Event(event, _, done) => {
                 let index = batch.tail.frontier.size();
                 let record = event.into_record(self.log, index);
                 batch.push(&record.to_leaf());
@@ -218,17 +195,31 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes a batch's frames durable, and advances the log to `tail`.
-    fn commit(&mut self, bytes: &[u8], tail: Tail, layout: Layout) -> Result<(), AuditUnavailable> {
-        self.check_enabled()?;
-        // Replayed leaves are durable already.
+    /// Writes a batch's frames, advances the log to `tail`, and syncs it or defers the sync.
+    fn commit(
+        &mut self,
+        bytes: &[u8],
+        tail: Tail,
+        layout: Layout,
+        events: Vec<Event>,
+        is_deferred: bool,
+    ) -> Result<(), AuditUnavailable> {
+        // Replayed leaves are written already.
         if bytes.is_empty() {
-            return Ok(());
+            return self.syncer.sync(None);
         }
-        let _write = self.writes.start();
+        self.syncer.check_enabled()?;
+        let _write = self.syncer.writes.start();
         self.write(bytes)?;
-        self.tail = tail;
-        self.active.segment.extend(layout);
+        let (segment, sync) = (Arc::clone(&self.active.segment), self.active.file.sync_fn());
+        let frontier = tail.frontier.clone();
+        (self.tail, self.offset) = (tail, layout.len);
+        let batch = WrittenBatch { segment, sync, layout, frontier, events, written_at: Instant::now() };
+        if is_deferred {
+            self.syncer.defer(batch, self.options.unsynced_age_max)?;
+        } else {
+            self.syncer.sync(Some(batch))?;
+        }
         self.reserve.as_ref().inspect(|reserve| reserve.refill());
         Ok(())
     }
@@ -236,8 +227,9 @@ impl Writer {
     fn write(&mut self, bytes: &[u8]) -> Result<(), AuditUnavailable> {
         while let Err(error) = self.active.file.append(bytes) {
             let reason = format!("write failed: {error}");
-            if let Err(error) = self.active.file.truncate(self.active.segment.len()) {
-                return Err(self.disable(format!("{reason}, and the partial write could not be truncated: {error}")));
+            if let Err(error) = self.active.file.truncate(self.offset) {
+                let reason = format!("{reason}, and the partial write could not be truncated: {error}");
+                return Err(self.syncer.disable(reason));
             }
             // Each retry shrinks the reserve, so the loop terminates.
             let reserve = self.reserve.as_ref().filter(|_| error.kind() == ErrorKind::StorageFull);
@@ -245,13 +237,12 @@ impl Writer {
                 return Err(self.unavailable(reason));
             }
         }
-        let synced = self.active.file.sync();
-        synced.map_err(|error| self.disable(format!("sync failed: {error}; fix the disk and restart the node")))
+        Ok(())
     }
 
     /// Starts a new segment, at `start` if that is beyond the end of the log.
     fn rotate(&mut self, start: Frontier) -> Result<(), AuditUnavailable> {
-        self.check_enabled()?;
+        self.syncer.sync(None)?;
         let skips_ahead = start.size() > self.tail.frontier.size();
         let tail = if skips_ahead { Tail { frontier: start, ..Tail::default() } } else { self.tail.clone() };
         let (previous, first) = (Arc::clone(&self.active.segment), tail.frontier.size());
@@ -259,11 +250,12 @@ impl Writer {
         if is_empty && !skips_ahead && previous.path.exists() {
             return Ok(());
         }
-        let _write = self.writes.start();
+        let _write = self.syncer.writes.start();
         match create_segment(&*self.options.disk, &self.files, &tail) {
             Ok(active) => {
                 self.trim_preallocation();
-                (self.active, self.tail) = (active, tail);
+                self.syncer.durable.send_replace(tail.frontier.clone());
+                (self.offset, self.active, self.tail) = (active.segment.len(), active, tail);
                 if is_empty && skips_ahead {
                     let _ = self.files.remove(&Segment::Raw(previous));
                 }
@@ -276,21 +268,10 @@ impl Writer {
                 let path = RawSegment::path(&self.files.dir, first);
                 match remove_if_present(&path) {
                     Ok(()) => Err(self.unavailable(format!("cannot create a segment: {error}"))),
-                    Err(error) => Err(self.disable(format!("cannot remove `{}`: {error}", path.display()))),
+                    Err(error) => Err(self.syncer.disable(format!("cannot remove `{}`: {error}", path.display()))),
                 }
             }
         }
-    }
-
-    fn check_enabled(&self) -> Result<(), AuditUnavailable> {
-        self.failure.as_ref().map_or(Ok(()), |reason| Err(self.unavailable(reason.clone())))
-    }
-
-    fn disable(&mut self, reason: String) -> AuditUnavailable {
-        tracing::error!(log = %self.log, reason, "the audit log has failed and accepts no more records");
-        self.failure = Some(reason.clone());
-        self.failed.store(true, Ordering::Relaxed);
-        self.unavailable(reason)
     }
 
     fn unavailable(&self, reason: String) -> AuditUnavailable {

@@ -130,7 +130,9 @@ impl RequestedKey {
         }
     }
 
-    pub(crate) fn is_supported(&self) -> bool {
+    /// Returns whether we issue certificates for keys of this type and size.
+    #[must_use]
+    pub fn is_supported(&self) -> bool {
         match self.kind {
             KeyKind::Rsa | KeyKind::RsaPss => RSA_BITS.contains(&self.bits()),
             KeyKind::P256 | KeyKind::P384 | KeyKind::P521 | KeyKind::Ed25519 | KeyKind::MlDsa(_) => true,

@@ -69,25 +69,7 @@ impl std::fmt::Debug for DnsName {
     }
 }
 
-impl std::str::FromStr for DnsName {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
-        Self::parse(text)
-    }
-}
-
-impl TryFrom<String> for DnsName {
-    type Error = Refusal;
-    fn try_from(text: String) -> Result<Self, Refusal> {
-        Self::parse(&text)
-    }
-}
-
-impl From<DnsName> for String {
-    fn from(name: DnsName) -> Self {
-        name.0
-    }
-}
+types::string_conversions!(DnsName, Refusal);
 
 #[cfg(test)]
 mod tests {

@@ -326,18 +326,7 @@ impl std::fmt::Display for Parent {
     }
 }
 
-impl TryFrom<String> for Parent {
-    type Error = Refusal;
-    fn try_from(text: String) -> Result<Self, Refusal> {
-        Self::parse(&text)
-    }
-}
-
-impl From<Parent> for String {
-    fn from(parent: Parent) -> Self {
-        parent.to_string()
-    }
-}
+types::string_conversions!(Parent, Refusal);
 
 impl NamespaceGrant<'_> {
     /// Checks that the namespace owns the SPIFFE ID.

@@ -164,18 +164,7 @@ impl std::fmt::Display for RevocationTarget {
     }
 }
 
-impl TryFrom<String> for RevocationTarget {
-    type Error = Refusal;
-    fn try_from(text: String) -> Result<Self, Refusal> {
-        Self::parse(&text)
-    }
-}
-
-impl From<RevocationTarget> for String {
-    fn from(target: RevocationTarget) -> Self {
-        target.to_string()
-    }
-}
+types::string_conversions!(RevocationTarget, Refusal);
 
 #[cfg(test)]
 mod tests {

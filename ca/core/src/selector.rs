@@ -245,25 +245,7 @@ impl std::fmt::Debug for Selector {
     }
 }
 
-impl std::str::FromStr for Selector {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
-        Self::parse(text)
-    }
-}
-
-impl TryFrom<String> for Selector {
-    type Error = Refusal;
-    fn try_from(text: String) -> Result<Self, Refusal> {
-        Self::parse(&text)
-    }
-}
-
-impl From<Selector> for String {
-    fn from(selector: Selector) -> Self {
-        selector.to_string()
-    }
-}
+types::string_conversions!(Selector, Refusal);
 
 #[cfg(test)]
 mod tests {

@@ -121,18 +121,7 @@ impl std::fmt::Debug for Pattern {
     }
 }
 
-impl TryFrom<String> for Pattern {
-    type Error = Refusal;
-    fn try_from(text: String) -> Result<Self, Refusal> {
-        Self::parse(&text)
-    }
-}
-
-impl From<Pattern> for String {
-    fn from(pattern: Pattern) -> Self {
-        pattern.to_string()
-    }
-}
+types::string_conversions!(Pattern, Refusal);
 
 #[cfg(test)]
 mod tests {

@@ -18,6 +18,8 @@ pub struct Serial([u8; 20]);
 const RANDOM_BYTES: usize = 9;
 /// Number of bytes for the cluster sequence (`types::Sequence`), which has 53 bits.
 const SEQUENCE_BYTES: usize = 7;
+/// One in this many signatures of short-lived certificates is verified, to detect faulty hardware (ADR 0017).
+const SIGNATURES_PER_CHECK: u8 = 32;
 
 impl Serial {
     /// A value that sorts before every serial number, for use as the start of a range.
@@ -108,7 +110,13 @@ impl Serial {
     /// Formats the serial number as lowercase hexadecimal.
     #[must_use]
     pub fn to_hex(self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        types::id::to_hex(&self.0)
+    }
+
+    /// Returns whether the certificate is in the random sample whose signatures are verified.
+    pub(crate) const fn is_sampled(self) -> bool {
+        let [random, ..] = self.0;
+        random.is_multiple_of(SIGNATURES_PER_CHECK)
     }
 }
 

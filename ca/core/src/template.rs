@@ -160,31 +160,13 @@ impl std::fmt::Debug for Template {
     }
 }
 
-impl std::str::FromStr for Template {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
-        Self::parse(text)
-    }
-}
-
 impl From<&SpiffeId> for Template {
     fn from(id: &SpiffeId) -> Self {
         Self(id.to_string())
     }
 }
 
-impl TryFrom<String> for Template {
-    type Error = Refusal;
-    fn try_from(text: String) -> Result<Self, Refusal> {
-        Self::parse(&text)
-    }
-}
-
-impl From<Template> for String {
-    fn from(template: Template) -> Self {
-        template.0
-    }
-}
+types::string_conversions!(Template, Refusal);
 
 #[cfg(test)]
 mod tests {

@@ -47,7 +47,7 @@ pub(crate) struct RoleArgs {
     principal: Principal,
     /// admin, key-admin, key-user, key-encrypter, key-decrypter, key-signer, key-verifier, entry-admin, policy-admin or
     /// auditor; masker, unmasker or partial-unmasker; subject-user or subject-admin; certificate-requester or
-    /// certificate-admin; deployer for CI jobs; deliverer for agents
+    /// certificate-admin; kmip-client; deployer for CI jobs; deliverer for agents
     #[arg(value_parser = parse_role)]
     role: Role,
     /// The role applies in the whole cluster; required for admin and deployer

@@ -2,6 +2,7 @@
 
 #[doc(hidden)]
 pub mod fuzzing;
+mod kmip;
 mod report;
 mod spire;
 mod vault;
@@ -19,12 +20,17 @@ pub enum MigrateCommand {
     /// Move a SPIRE fleet here host by host; run it on the host of a SPIRE server
     #[command(subcommand)]
     Spire(spire::SpireCommand),
+    /// Copy one client's keys and secrets from another KMIP server, with their identifiers and names
+    ///
+    /// It changes nothing on that server. Run it again to copy newer objects, and to compare the earlier ones.
+    Kmip(kmip::KmipArgs),
 }
 
 /// Returns the future that runs a `migrate` subcommand.
 pub fn start(command: MigrateCommand, context: &Context) -> CommandFuture<'_> {
     match command {
         MigrateCommand::Vault(command) => Box::pin(vault::run(command, context)),
+        MigrateCommand::Kmip(args) => Box::pin(kmip::run(args, context)),
         MigrateCommand::Spire(command) => Box::pin(spire::run(command, context)),
     }
 }

@@ -70,9 +70,9 @@ pub(super) async fn check_ports(config: &Config, is_running: bool, report: &mut 
     }
     if !is_running {
         let required = [config.api.listen, config.peer.listen, config.health.listen];
-        let optional =
-            [config.web.listen, config.console.listen, config.pki_listen, config.vault_listen, config.aws_listen];
-        for address in required.into_iter().chain(optional.into_iter().flatten()) {
+        let compatible = [config.vault_listen, config.aws_listen, config.kmip_listen];
+        let optional = [config.web.listen, config.console.listen, config.pki_listen].into_iter().chain(compatible);
+        for address in required.into_iter().chain(optional.flatten()) {
             if let Err(error) = TcpListener::bind(address) {
                 let fix = "stop the program that uses the port, or change the `listen` setting";
                 report.fail("ports", format!("cannot listen on {address}: {error}"), fix);

@@ -145,7 +145,9 @@ pub(super) fn check_expiry(metrics: Option<&Metrics>, now: Time, report: &mut Re
         };
         // The metrics port has no authentication, so it does not name these.
         let fix = match kind {
-            "operator" | "agent" | "secret_id" | "fixed_token" => "`chancery cluster status` names it, and the fix",
+            "operator" | "agent" | "secret_id" | "fixed_token" | "kmip_certificate" => {
+                "`chancery cluster status` names it, and the fix"
+            }
             _ => "renew it as docs/runbooks/README.md#chanceryexpiressoon describes",
         };
         report.problem("expiry", result, detail, fix);

@@ -77,6 +77,9 @@ pub(crate) struct AddressArgs {
     /// Address that serves the AWS KMS and STS APIs over TLS; disabled if omitted
     #[arg(long, value_name = "IP:PORT")]
     aws_listen: Option<SocketAddr>,
+    /// Address that serves KMIP over mutual TLS, usually on port 5696; disabled if omitted
+    #[arg(long, value_name = "IP:PORT")]
+    kmip_listen: Option<SocketAddr>,
 }
 
 /// Values of `--seal`.
@@ -175,6 +178,7 @@ impl NodeArgs {
         apply_flag(&mut settings.pki.listen, self.ports.pki_listen);
         apply_flag(&mut settings.vault.listen, self.ports.vault_listen);
         apply_flag(&mut settings.aws.listen, self.ports.aws_listen);
+        apply_flag(&mut settings.kmip.listen, self.ports.kmip_listen);
         apply_flag(&mut settings.seal.kind, kind);
         apply_flag(&mut settings.seal.passphrase_file, self.seal_passphrase_file);
     }

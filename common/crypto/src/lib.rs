@@ -3,7 +3,7 @@
 //!
 //! - Memory: [`secret`] zeroizes it, and [`locked`] also keeps it out of swap.
 //! - Primitives: [`entropy`], [`hash`], [`mac`], [`kdf`], [`aead`], [`xaes`], [`password`] (Argon2id) and [`shamir`].
-//!   [`ff1`] and [`siv`] are the deterministic ciphers for masking.
+//!   [`ff1`] and [`siv`] are the deterministic ciphers for masking, and [`aes_modes`] has those of KMIP's clients.
 //! - Encrypting keys: [`wrap`] for storage, [`key_wrap`] for import and export, [`sealed_box`] to a public key, and
 //!   [`recipients`] (age) for backups. The last two build on [`hpke`].
 //! - Key pairs: [`asymmetric`] has those of applications, and [`sign`] the P-256 keys of nodes, operators and CAs.
@@ -17,6 +17,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod aead;
+pub mod aes_modes;
 pub mod any_hash;
 pub mod asymmetric;
 pub mod constant_time;
@@ -43,6 +44,7 @@ pub mod wrap;
 pub mod xaes;
 pub mod xchacha;
 
+mod aws_lc;
 mod error;
 
 pub use error::{LengthError, VerificationError};

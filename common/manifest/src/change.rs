@@ -126,13 +126,15 @@ impl Edit {
             let (old, new) = (lines(self.old.as_ref().map(|old| &old.fields)), lines(self.new.as_ref()));
             diff(&old.unwrap_or_default(), &new.unwrap_or_default())
         };
+        let is_cut_off = kind.name == "LoginRole" && self.new.is_none();
+        let warning = is_cut_off.then(|| "  # Its secret IDs, tokens and KMIP certificates stop working.".to_owned());
         Change {
             step,
             operation: self.operation(),
             kind: kind.name.to_owned(),
             name: escape(&kind.full_name(&self.id)),
             file: escape(&self.source),
-            diff: self.changed_fields().into_iter().flat_map(field_diff).collect(),
+            diff: self.changed_fields().into_iter().flat_map(field_diff).chain(warning).collect(),
         }
     }
 }

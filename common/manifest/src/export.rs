@@ -71,8 +71,11 @@ impl Writer {
         let parents = resources(listings, "Entry").map(|(_, entry)| codec::text(&entry.fields, "parent_agent"));
         let parents: BTreeSet<&str> = parents.collect();
         for (kind, listing) in listings {
-            for (id, Resource { fields, status, .. }) in &listing.resources {
+            for (id, Resource { fields, status, message }) in &listing.resources {
                 match status {
+                    Status::Runtime if message.contains_key("kmip") => {
+                        self.notes.insert("KMIP objects are left out, because only backups can hold them".to_owned());
+                    }
                     Status::Runtime if fields.contains_key("expire_time") => {}
                     Status::Runtime if !parents.contains(codec::text(fields, "principal")) => {}
                     Status::Destroyed => {

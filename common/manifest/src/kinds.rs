@@ -129,6 +129,7 @@ fn table() -> Option<Vec<Kind>> {
                 "learning_period": duration_value(limits::LEARNING_PERIOD_DEFAULT),
             }),
             to_request: |values, old| {
+                values.entry("deferred_audit_sync").or_insert(false.into());
                 split_list(values, old, ["disabled_rules", "disable_rules", "enable_rules"]);
                 split_list(values, old, ["enforced_rules", "enforce_rules", "unenforce_rules"]);
             },
@@ -354,8 +355,11 @@ fn table() -> Option<Vec<Kind>> {
     ])
 }
 
-/// Classifies a key or a namespace.
+/// Classifies a key or a namespace. A KMIP object is its client's data, and not configuration.
 fn key_holder_status(resource: &Fields) -> Status {
+    if resource.contains_key("kmip") {
+        return Status::Runtime;
+    }
     let is_destroyed = resource.contains_key("destroy_time") || resource.contains_key("scheduled_destroy_time");
     if is_destroyed { Status::Destroyed } else { HOLDS_KEYS }
 }

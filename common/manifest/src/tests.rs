@@ -182,6 +182,25 @@ fn prune_keeps_admins_and_what_documents_refer_to() {
 }
 
 #[test]
+fn kmip_objects_are_not_configuration_but_their_clients_are() {
+    let object = key("kmip-01", json!({"algorithm": "kmip-aes", "kmip": {"identifier": "1"}}));
+    let cluster = Responses(json!({
+        "ListKeys": {"keys": [object]},
+        "ListLoginRoles": {"login_roles": [{"name": "loginRoles/ceph", "namespace": "namespaces/pay"}]},
+    }));
+    let plan = plan_for("kind: Scope\nnamespace: pay", &cluster).expect("plans");
+    assert!(plan.steps.is_empty() && plan.kept.is_empty(), "{plan:?}");
+
+    let namespace = NamespaceName::parse("pay").expect("valid name");
+    let exported = export(&cluster, Some(&namespace)).now_or_never().expect("no read waits").expect("exports");
+    assert!(exported.files.iter().all(|file| !file.text.contains("kmip")), "{:?}", exported.files);
+    assert!(matches!(&exported.notes[..], [note] if note.starts_with("KMIP objects")), "{:?}", exported.notes);
+
+    let diff = lines(&plan_for("kind: Scope\ncluster: true", &cluster).expect("plans").changes);
+    assert!(diff.starts_with("- LoginRole") && diff.ends_with("KMIP certificates stop working."), "{diff}");
+}
+
+#[test]
 fn member_is_removed_before_a_key_is_created() {
     let cluster = Responses(json!({"ListGroups": {"groups": [{"name": "groups/g", "members": ["operators/eve"]}]}}));
     let plan = plan_for("[{kind: Key, name: new}, {kind: Group, name: g}]", &cluster).expect("plans");

@@ -81,25 +81,7 @@ impl std::fmt::Display for Address {
     }
 }
 
-impl std::str::FromStr for Address {
-    type Err = AddressError;
-    fn from_str(text: &str) -> Result<Self, AddressError> {
-        Self::parse(text)
-    }
-}
-
-impl TryFrom<String> for Address {
-    type Error = AddressError;
-    fn try_from(text: String) -> Result<Self, AddressError> {
-        Self::parse(&text)
-    }
-}
-
-impl From<Address> for String {
-    fn from(address: Address) -> Self {
-        address.text
-    }
-}
+types::string_conversions!(Address, AddressError);
 
 #[cfg(test)]
 mod tests {

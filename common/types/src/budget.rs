@@ -18,7 +18,7 @@ pub struct Budget {
 /// The kind of item that an action returns. A role binding's budget covers the kind that its role allows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Disclosure {
-    /// Data that is decrypted with a key, or re-encrypted in a way that could disclose it.
+    /// Data that is decrypted with a key, or re-encrypted in a way that could disclose it. Also a KMIP object.
     Decryption,
     /// Masked values that are unmasked in full or in part, or remasked in a way that could disclose them.
     Unmasking,
@@ -91,7 +91,11 @@ impl Disclosure {
             | Action::AsymmetricDecrypt
             | Action::BatchAsymmetricDecrypt
             | Action::ReEncrypt
-            | Action::BatchReEncrypt => Some(Self::Decryption),
+            | Action::BatchReEncrypt
+            | Action::ExportKmipObject
+            // With the caller's IV, encryption also decrypts GCM.
+            | Action::EncryptWithKmipObject
+            | Action::DecryptWithKmipObject => Some(Self::Decryption),
             Action::Unmask | Action::UnmaskPartial | Action::Remask => Some(Self::Unmasking),
             Action::DecryptForSubject => Some(Self::SubjectData),
             Action::Mask => Some(Self::Masking),
@@ -104,7 +108,7 @@ impl Disclosure {
     #[must_use]
     pub const fn of_role(role: Role) -> Option<Self> {
         match role {
-            Role::KeyUser | Role::KeyDecrypter => Some(Self::Decryption),
+            Role::KeyUser | Role::KeyDecrypter | Role::KmipClient => Some(Self::Decryption),
             Role::Unmasker | Role::PartialUnmasker => Some(Self::Unmasking),
             Role::SubjectUser => Some(Self::SubjectData),
             Role::Masker => Some(Self::Masking),
@@ -125,6 +129,7 @@ mod tests {
         ("GenerateDataKey BatchGenerateDataKeys GenerateRandom", "the plaintext is new and protects nothing yet"),
         ("Verify BatchVerify VerifyMac BatchVerifyMacs", "the result is only whether the input is genuine"),
         ("UnmaskRedacted", "the result is a placeholder"),
+        ("UseSharedKmipObject", "a permission for other actions, which are charged"),
         ("ExportKeyVersion CreateBackup", "whole keys, which only admins get, and which no count could limit"),
         ("IssueSvid IssueJwtSvid CreateAwsCredentials", "new credentials"),
         ("Unseal Seal AddSeal DeleteSeal TransferLeader DrainNode TcpConnect HttpRequest", "no tenant's key is used"),

@@ -11,6 +11,8 @@ crate::named_enum! {
         FixedToken = "fixed-token",
         /// A secret ID of a login role.
         SecretId = "secret-id",
+        /// A client certificate of a login role.
+        Certificate = "certificate",
         /// An enrolled key.
         Key = "key",
         /// AWS credentials. The name ends in `/token:{id}` if a token or login created them.

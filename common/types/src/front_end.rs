@@ -20,5 +20,7 @@ named_enum! {
         Vault = "vault",
         /// The AWS KMS API.
         Aws = "aws",
+        /// The KMIP port.
+        Kmip = "kmip",
     }
 }

@@ -60,6 +60,13 @@ impl std::fmt::Display for RequestId {
     }
 }
 
+/// Encodes bytes as lowercase hexadecimal.
+#[must_use]
+pub fn to_hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    digits.map(|digit| char::from(if digit < 10 { b'0' + digit } else { b'a' + digit - 10 })).collect()
+}
+
 macro_rules! byte_id {
     ($(#[$doc:meta])* $name:ident, $len:literal) => {
         $(#[$doc])*
@@ -70,7 +77,7 @@ macro_rules! byte_id {
             /// Encodes the ID as lowercase hexadecimal, its only text form.
             #[must_use]
             pub fn to_hex(self) -> String {
-                self.0.iter().map(|b| format!("{b:02x}")).collect()
+                to_hex(&self.0)
             }
 
             /// Parses the ID. Returns `None` unless the text is lowercase hexadecimal of the exact length.

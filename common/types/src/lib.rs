@@ -36,6 +36,7 @@ pub mod role;
 pub mod shell;
 pub mod signals;
 pub mod spiffe_id;
+mod string_conversions;
 pub mod time;
 pub mod user;
 pub mod wildcard;

@@ -65,6 +65,26 @@ pub const VAULT_IMPORT_BYTES_MAX: usize = 256 * 1_024;
 pub const VAULT_NAME_BYTES_MAX: usize = 255;
 /// Maximum number of items in a batch of the Vault-compatible API, which it splits into native batches.
 pub const VAULT_BATCH_ITEMS_MAX: usize = 10_000;
+/// Maximum size of a KMIP request message, without its first eight bytes.
+pub const KMIP_MESSAGE_BYTES_MAX: usize = 256 * 1_024;
+/// Maximum size of the successful items of a KMIP response message.
+pub const KMIP_RESPONSE_BYTES_MAX: usize = 1_024 * 1_024;
+/// Maximum time in which a KMIP client sends the rest of a message that it has started, or reads a response.
+pub const KMIP_TRANSFER_TIMEOUT: Millis = Millis::from_secs(10);
+/// Maximum number of operations in a KMIP message.
+pub const KMIP_BATCH_ITEMS_MAX: usize = 100;
+/// Maximum number of objects that one Locate returns.
+pub const KMIP_LOCATE_ITEMS_MAX: usize = 10_000;
+/// Maximum length of a KMIP object's identifier.
+pub const KMIP_IDENTIFIER_BYTES_MAX: usize = 255;
+/// Maximum size of KMIP's secret data.
+pub const KMIP_SECRET_BYTES_MAX: usize = 4_096;
+/// Maximum number of attributes of a KMIP object, including those that the cluster sets.
+pub const KMIP_ATTRIBUTES_MAX: usize = 64;
+/// Maximum size of the name and the encoded value of one KMIP attribute.
+pub const KMIP_ATTRIBUTE_BYTES_MAX: usize = 2_048;
+/// Maximum size of all names and values of a KMIP object's attributes.
+pub const KMIP_OBJECT_BYTES_MAX: usize = 8 * 1_024;
 /// Maximum number of mounts.
 pub const MOUNTS_MAX: usize = 1_000;
 /// Maximum length of a mount's path.
@@ -886,7 +906,9 @@ pub const LOGIN_ROLE_LIST_ITEMS_MAX: usize = 256;
 pub const LOGIN_ROLE_CONDITIONS_BYTES_MAX: usize = 16 * 1_024;
 /// Default lifetime of a secret ID or fixed token.
 pub const LOGIN_SECRET_TTL_DEFAULT: Millis = Millis::from_days(365);
-/// Maximum number of secret IDs, and of fixed tokens, of one login role.
+/// Maximum time for which a client certificate of a login role is accepted. Appliances keep one for years.
+pub const CLIENT_CERTIFICATE_TTL_MAX: Millis = Millis::from_days(3_660);
+/// Maximum number of secret IDs, of fixed tokens, and of client certificates of one login role.
 pub const LOGIN_SECRETS_PER_ROLE_MAX: usize = 1_000;
 /// Minimum number of different pairs of adjacent characters in an imported secret ID, not counting those of runs such
 /// as `aaa` and `123`.

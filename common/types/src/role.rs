@@ -48,6 +48,8 @@ named_enum! {
         CertificateAdmin = "certificate-admin",
         /// Read and change what manifests describe. It is intended for CI jobs, and can only be bound at cluster scope.
         Deployer = "deployer",
+        /// Create, read, use and destroy its own KMIP objects.
+        KmipClient = "kmip-client",
     }
 }
 

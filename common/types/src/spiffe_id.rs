@@ -217,18 +217,7 @@ impl From<TrustDomain> for String {
     }
 }
 
-impl TryFrom<String> for SpiffeId {
-    type Error = SpiffeIdError;
-    fn try_from(text: String) -> Result<Self, SpiffeIdError> {
-        Self::parse(&text)
-    }
-}
-
-impl From<SpiffeId> for String {
-    fn from(id: SpiffeId) -> Self {
-        id.to_string()
-    }
-}
+crate::string_conversions!(SpiffeId, SpiffeIdError);
 
 #[cfg(test)]
 mod tests {

@@ -8,6 +8,7 @@
 //!   call's result shows that the caller is authorized for that resource. A [`Key`] stands for that, and opens a
 //!   [`KeyView`].
 //! - The other `async` methods in [`vault`] and [`aws`] make a native call, and complete its response.
+//! - [`kmip`] tells a connection the namespace of its own caller.
 //! - The node's status, CA certificates, CRLs and OCSP responses need no authorization. Routing also sees the paths,
 //!   engines and issuer options of mounts. [`Client::refuse_in_mount`] hides a mount from the caller.
 //!
@@ -23,6 +24,7 @@
 pub mod aws;
 mod client;
 mod key;
+pub mod kmip;
 mod lookup;
 mod request;
 pub mod vault;

@@ -57,6 +57,10 @@ aws:
   # Serves the AWS KMS and STS APIs on port 7449 of the Service (docs/operate/aws-api.md).
   enabled: false
 
+kmip:
+  # Serves KMIP on port 5696 of the Service (docs/operate/kmip.md).
+  enabled: false
+
 # The Service for the API and the console. It leads to the nodes that are ready.
 service:
   type: ClusterIP

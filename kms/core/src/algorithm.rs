@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use crypto::asymmetric::{KeyType, MlDsaParameters, SignatureScheme};
 use crypto::hash::HashFunction;
 use serde::{Deserialize, Serialize};
-use types::limits::{HMAC_KEY_BYTES_MAX, HMAC_KEY_BYTES_MIN};
+use types::limits::{HMAC_KEY_BYTES_MAX, HMAC_KEY_BYTES_MIN, KMIP_SECRET_BYTES_MAX};
 use types::{Reason, Refusal, named_enum};
 
 use crate::Suite;
@@ -76,6 +76,8 @@ pub enum Primitive {
     Token,
     /// Symmetric encryption to Vault's ciphertext format.
     VaultEncrypt(VaultCipher),
+    /// A secret that a KMIP client reads, and uses as it chooses.
+    Kmip,
 }
 
 named_enum! {
@@ -98,6 +100,8 @@ named_enum! {
         DeterministicEncryption = "DETERMINISTIC_ENCRYPTION",
         /// Mask.
         Tokenization = "TOKENIZATION",
+        /// The operations of the KMIP port, and no others.
+        Kmip = "KMIP",
     }
 }
 
@@ -188,6 +192,10 @@ algorithms! {
     EcdsaP521Sha512 = "ECDSA_P521_SHA_512", 41, Primitive::Sign(KeyType::P521, SignatureScheme::EcdsaP521);
     /// OpenBao's `xchacha20-poly1305`.
     VaultXChaCha20Poly1305 = "VAULT_XCHACHA20_POLY1305", 42, Primitive::VaultEncrypt(VaultCipher::XChaCha20Poly1305);
+    /// A KMIP client's AES key of 128, 192 or 256 bits.
+    KmipAes = "KMIP_AES", 43, Primitive::Kmip;
+    /// A KMIP client's secret data.
+    KmipSecretData = "KMIP_SECRET_DATA", 44, Primitive::Kmip;
 }
 
 impl Algorithm {
@@ -203,6 +211,7 @@ impl Algorithm {
             Primitive::Ff1 => Purpose::FormatPreservingEncryption,
             Primitive::Siv => Purpose::DeterministicEncryption,
             Primitive::Token => Purpose::Tokenization,
+            Primitive::Kmip => Purpose::Kmip,
         }
     }
 
@@ -241,7 +250,7 @@ impl Algorithm {
     #[must_use]
     pub const fn secret_bytes(self) -> Option<usize> {
         match self.primitive() {
-            Primitive::Encrypt(_) | Primitive::Ff1 | Primitive::Token => Some(32),
+            Primitive::Encrypt(_) | Primitive::Ff1 | Primitive::Token | Primitive::Kmip => Some(32),
             Primitive::Siv => Some(64),
             Primitive::VaultEncrypt(cipher) => Some(cipher.key_bytes()),
             Primitive::Mac(hash) => Some(hash.output_len()),
@@ -255,6 +264,8 @@ impl Algorithm {
     pub fn secret_lengths(self) -> Option<RangeInclusive<usize>> {
         match self.primitive() {
             Primitive::Mac(_) => Some(HMAC_KEY_BYTES_MIN..=HMAC_KEY_BYTES_MAX),
+            Primitive::Kmip if self == Self::KmipAes => Some(16..=32),
+            Primitive::Kmip => Some(1..=KMIP_SECRET_BYTES_MAX),
             _ => self.secret_bytes().map(|bytes| bytes..=bytes),
         }
     }
@@ -264,7 +275,7 @@ impl Algorithm {
     pub const fn key_type(self) -> Option<KeyType> {
         match self.primitive() {
             Primitive::Encrypt(_) | Primitive::Mac(_) | Primitive::Ff1 | Primitive::Siv | Primitive::Token => None,
-            Primitive::VaultEncrypt(_) => None,
+            Primitive::VaultEncrypt(_) | Primitive::Kmip => None,
             Primitive::Sign(kind, _) | Primitive::Oaep(kind) | Primitive::KeyWrap(kind) => Some(kind),
         }
     }
@@ -339,6 +350,7 @@ impl Algorithm {
             Purpose::SignVerify => "sign or verify",
             Purpose::AsymmetricDecrypt => "perform asymmetric decryption",
             Purpose::Import => "unwrap keys",
+            Purpose::Kmip => "be used through KMIP",
             Purpose::FormatPreservingEncryption | Purpose::DeterministicEncryption | Purpose::Tokenization => {
                 "mask values"
             }
@@ -433,7 +445,9 @@ mod tests {
 39 RSA_SIGN_3072 SIGN_VERIFY
 40 RSA_SIGN_4096 SIGN_VERIFY
 41 ECDSA_P521_SHA_512 SIGN_VERIFY
-42 VAULT_XCHACHA20_POLY1305 ENCRYPT_DECRYPT";
+42 VAULT_XCHACHA20_POLY1305 ENCRYPT_DECRYPT
+43 KMIP_AES KMIP
+44 KMIP_SECRET_DATA KMIP";
         assert_eq!(table.join("\n"), expected);
         for (index, algorithm) in Algorithm::ALL.iter().enumerate() {
             assert_eq!(usize::from(algorithm.number()), index);

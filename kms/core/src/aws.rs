@@ -131,6 +131,7 @@ pub fn key_spec(key: &Key) -> Option<&'static str> {
             KeyType::MlDsa(MlDsaParameters::MlDsa65) => "ML_DSA_65",
             KeyType::MlDsa(MlDsaParameters::MlDsa87) => "ML_DSA_87",
         },
+        Primitive::Kmip => return None,
         // Vault's ciphertexts neither identify their key nor bind an encryption context.
         Primitive::VaultEncrypt(_) | Primitive::KeyWrap(_) | Primitive::Ff1 | Primitive::Siv | Primitive::Token => {
             return None;

@@ -28,6 +28,8 @@ impl CheckValue {
             }
             // The CMAC of a zero block is a secret intermediate value of AES-SIV, so masking keys use a hash instead.
             Primitive::Ff1 | Primitive::Siv | Primitive::Token => Self::from_prefix(&hash::sha256(secret)),
+            // Secret data can be a password, which a check value would help to guess.
+            Primitive::Kmip => Self::from_prefix(&hash::sha256(secret)).filter(|_| algorithm == Algorithm::KmipAes),
             Primitive::Sign(..) | Primitive::Oaep(_) | Primitive::KeyWrap(_) => None,
         }
     }

@@ -10,13 +10,14 @@
 //!   [`public_key`].
 //! - Format-preserving encryption, deterministic encryption and tokens (`docs/spec/masking.md`): [`masking`].
 //! - Vault's ciphertexts, signatures and key names (`docs/spec/keys.md`): [`vault`].
+//! - The objects of KMIP's clients, and their encoding (`docs/operate/kmip.md`): [`kmip`].
 //! - Keys of data subjects (`docs/spec/subjects.md`): [`subject`].
 //! - Ciphertext v1 (`docs/spec/ciphertext.md`): [`encryption_context`], [`associated_data`], [`header`], [`unary`],
 //!   [`stream`], [`envelope`].
 //! - Responses that are encrypted to a recipient (`docs/spec/data-plane.md`): [`recipient_key`].
 //!
 //! This crate does not authorize callers, store keys or read the clock. Only [`generate`], [`recipient_key`],
-//! RSA encryption, signing, import and export use randomness, and `apply` calls none of them. All other
+//! [`kmip`], RSA encryption, signing, import and export use randomness, and `apply` calls none of them. All other
 //! functions take the time, salts and key material as arguments.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -30,6 +31,7 @@ pub mod generate;
 pub mod header;
 pub mod import_export;
 pub mod key;
+pub mod kmip;
 pub mod mac;
 pub mod masking;
 pub mod material;

@@ -85,7 +85,7 @@ pub(crate) fn jose_names(algorithm: Algorithm) -> (Option<&'static str>, &'stati
         Primitive::Oaep(_) | Primitive::KeyWrap(_) => return (Some("RSA-OAEP-256"), "enc"),
         Primitive::Encrypt(Suite::Aes256Gcm) => return (Some("A256GCM"), "enc"),
         Primitive::Encrypt(Suite::ChaCha20Poly1305) | Primitive::Ff1 | Primitive::Siv => return (None, "enc"),
-        Primitive::VaultEncrypt(_) => return (None, "enc"),
+        Primitive::VaultEncrypt(_) | Primitive::Kmip => return (None, "enc"),
         Primitive::Token => return (None, "sig"),
     };
     (Some(alg), "sig")

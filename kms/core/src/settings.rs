@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{Budget, Labels, Millis};
 
+use crate::kmip::KmipObject;
 use crate::masking::MaskingSettings;
 use crate::vault::{VaultName, VaultSettings};
 use crate::{UsageChange, UsagePolicy};
@@ -44,6 +45,9 @@ pub struct KeySettings {
     /// The key policy that AWS's clients stored, or empty. It has no effect: see [`crate::aws::check_key_policy`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub aws_key_policy: String,
+    /// The KMIP object that the key holds. Set exactly if its purpose is KMIP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kmip: Option<Box<KmipObject>>,
 }
 
 /// An update to a key's settings. Fields that are `None` are left unchanged.

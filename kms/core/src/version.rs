@@ -35,6 +35,8 @@ pub enum Origin {
         /// Version of the wrapping key.
         wrapping_version: u32,
     },
+    /// The material arrived unwrapped, from a KMIP client or server.
+    Registered,
 }
 
 /// A version that is imported under its own number.

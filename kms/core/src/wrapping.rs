@@ -101,6 +101,9 @@ pub fn unwrap_material(
     KeyMaterial::new(context.key_id, context.version, context.algorithm, secret.expose())
 }
 
+/// Length of the prefix that [`with_key_set`] adds.
+pub const KEY_SET_PREFIX_BYTES: usize = 5;
+
 /// Prefixes a wrapped secret with the number of the key set that wraps it. Secrets of key set 0 have no prefix.
 #[must_use]
 pub fn with_key_set(key_set: u32, wrapped: Vec<u8>) -> Vec<u8> {
@@ -110,7 +113,7 @@ pub fn with_key_set(key_set: u32, wrapped: Vec<u8>) -> Vec<u8> {
 /// Reverses [`with_key_set`]. The number needs no authentication, because only the right key unwraps the secret.
 #[must_use]
 pub fn split_key_set(wrapped: &[u8]) -> (u32, &[u8]) {
-    match wrapped.split_first_chunk::<5>() {
+    match wrapped.split_first_chunk::<KEY_SET_PREFIX_BYTES>() {
         Some((&[KEY_SET_FORMAT, a, b, c, d], rest)) => (u32::from_be_bytes([a, b, c, d]), rest),
         _ => (0, wrapped),
     }

@@ -170,8 +170,8 @@ const fn use_kind(action: Action) -> Option<ActivityKind> {
         A::BatchDecrypt | A::BatchAsymmetricDecrypt | A::BatchVerify | A::BatchVerifyMacs => {
             Some(ActivityKind::Process)
         }
-        A::Mask => Some(ActivityKind::Protect),
-        A::Unmask => Some(ActivityKind::Process),
+        A::Mask | A::EncryptWithKmipObject => Some(ActivityKind::Protect),
+        A::Unmask | A::ExportKmipObject | A::DecryptWithKmipObject => Some(ActivityKind::Process),
         A::ReEncrypt | A::BatchReEncrypt | A::Remask => Some(ActivityKind::Rewrap),
         _ => None,
     }
@@ -205,8 +205,9 @@ pub(crate) async fn run(unsealed: Arc<UnsealedNode>) {
 /// # Errors
 /// Fails if the report is refused or times out, for example without a quorum.
 pub async fn flush(unsealed: &UnsealedNode) -> Result<(), Refusal> {
-    let audit_size = unsealed.audit_head().size;
     let report_all = async {
+        unsealed.sync_audit().await?;
+        let audit_size = unsealed.audit_head().size;
         loop {
             report_pending(unsealed, true).await?;
             if unsealed.state().next_uncounted_record(unsealed.node) >= audit_size {

@@ -48,6 +48,16 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<_, kms::BatchAsymmetricDecryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchAsymmetricDecrypt"),
     bidirectional::<_, kms::EncryptStreamRequest, _>(),
     bidirectional::<_, kms::DecryptStreamRequest, _>(),
+    // KMIP objects. An identifier can be any text, so it is not in a URL.
+    mutation::<_, kms::CreateKmipObjectRequest>().http("POST /v1/{parent=namespaces/*}/kmipObjects:create"),
+    mutation::<_, kms::ImportKmipObjectRequest>().http("POST /v1/{parent=namespaces/*}/kmipObjects:import"),
+    query::<_, kms::LocateKmipObjectsRequest>().http("POST /v1/{parent=namespaces/*}/kmipObjects:locate"),
+    query::<_, kms::GetKmipObjectRequest>().http("POST /v1/{parent=namespaces/*}/kmipObjects:get"),
+    mutation::<_, kms::UpdateKmipObjectRequest>().http("POST /v1/{parent=namespaces/*}/kmipObjects:update"),
+    mutation::<_, kms::DestroyKmipObjectRequest>().http("POST /v1/{parent=namespaces/*}/kmipObjects:destroy"),
+    query::<_, kms::ExportKmipObjectRequest>().http("POST /v1/{parent=namespaces/*}/kmipObjects:export"),
+    query::<_, kms::EncryptWithKmipObjectRequest>().http("POST /v1/{parent=namespaces/*}/kmipObjects:encrypt"),
+    query::<_, kms::DecryptWithKmipObjectRequest>().http("POST /v1/{parent=namespaces/*}/kmipObjects:decrypt"),
     // Masking
     query::<_, kms::MaskRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:mask"),
     query::<_, kms::UnmaskRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:unmask"),

@@ -1,8 +1,10 @@
 //! Converts keys and key versions to and from protobuf messages.
 
 use kernel::common::etag::etag;
+use kernel::node::unsealed::effective_time;
 use kernel::wire::budget::{budget, parse_budget};
 use kernel::wire::time::{duration, parse_duration, timestamp};
+use kms::kmip::attribute::INITIAL_DATE;
 use kms::masking::{MaskingSettings, Template};
 use kms::vault::{Derivation, VaultSettings};
 use kms::{
@@ -81,6 +83,7 @@ pub(crate) fn key(state: &State, ns: &NamespaceName, name: &KeyName, key: &Key) 
         rotation_paused: key.is_rotation_paused(),
         aws_arn: state.namespace(ns).and_then(|row| kms::aws::key_arn(row.id, key)).unwrap_or_default(),
         aws_key_policy: key.aws_key_policy.clone(),
+        kmip: kmip_object(state, key),
         description: key.description.clone(),
         budget: key.budget.map(budget),
         shared_budget: key.shared_budget.map(budget),
@@ -89,6 +92,24 @@ pub(crate) fn key(state: &State, ns: &NamespaceName, name: &KeyName, key: &Key) 
             .map_or(wire::VersionState::Destroyed, |row| effective_version_state(state, ns, row))
             .into(),
     }
+}
+
+/// Converts a key's KMIP object to wire form, without its attributes.
+pub(crate) fn kmip_object(state: &State, key: &Key) -> Option<wire::KmipObject> {
+    let object = key.kmip.as_ref()?;
+    let wrapped = state.key_version(&key.id, key.primary).map_or(&[][..], |row| &row.wrapped);
+    let bytes = kms::wrapping::split_key_set(wrapped).1.len().saturating_sub(crypto::wrap::OVERHEAD_BYTES);
+    // An imported date can be any number.
+    let initial_seconds = object.date(INITIAL_DATE).and_then(|seconds| u64::try_from(seconds).ok());
+    Some(wire::KmipObject {
+        owner: object.owner.to_string(),
+        identifier: object.identifier.clone(),
+        names: object.names().collect(),
+        state: object.state(effective_time(state)).to_string(),
+        length_bits: u32::try_from(bytes * 8).unwrap_or(u32::MAX),
+        attributes: Vec::new(),
+        initial_time: initial_seconds.and_then(|seconds| timestamp(types::Time(seconds.saturating_mul(1_000)))),
+    })
 }
 
 /// Returns the key's next automatic rotation, if it can be predicted.
@@ -163,7 +184,7 @@ pub(crate) fn version(
         activity: state.key(ns, name).map(|key| activity(state, &key.id, number, version)),
         origin: match version.origin {
             Origin::Generated => wire::Origin::Generated.into(),
-            Origin::Imported { .. } => wire::Origin::Imported.into(),
+            Origin::Imported { .. } | Origin::Registered => wire::Origin::Imported.into(),
         },
         check_value: check_value(version),
         wrapping_key: wrapping_key(state, version.origin),
@@ -260,6 +281,7 @@ const fn purpose(purpose: Purpose) -> wire::Purpose {
         Purpose::FormatPreservingEncryption => wire::Purpose::FormatPreservingEncryption,
         Purpose::DeterministicEncryption => wire::Purpose::DeterministicEncryption,
         Purpose::Tokenization => wire::Purpose::Tokenization,
+        Purpose::Kmip => wire::Purpose::Kmip,
     }
 }
 
@@ -367,6 +389,7 @@ pub fn parse_key_settings(request: &wire::CreateKeyRequest) -> Result<KeySetting
         masking: request.masking.as_ref().map(parse_masking).transpose()?,
         description: request.description.clone(),
         aws_key_policy: request.aws_key_policy.clone(),
+        kmip: None,
         budget: parse_budget(&request.budget.unwrap_or_default())?,
         shared_budget: parse_budget(&request.shared_budget.unwrap_or_default())?,
     })

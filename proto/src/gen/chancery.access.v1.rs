@@ -705,7 +705,7 @@ pub struct AccessToken {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// `login`, `token`, `scim`, or `link` for the token of a login link that has not been used yet. For a login role,
-    /// `role-login`, `secret-id` or `fixed-token`.
+    /// `role-login`, `secret-id`, `fixed-token` or `certificate`.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// The principal that the token authenticates.
@@ -1246,6 +1246,10 @@ pub struct CreateLoginSecretRequest {
     /// A fixed token with neither field gets the role's `token_period`, if it has one.
     #[prost(message, optional, tag = "7")]
     pub period: ::core::option::Option<::prost_types::Duration>,
+    /// Instead of creating a secret, accepts this X.509 certificate (DER) as the role on the KMIP port, whoever signed it.
+    /// It works until it expires, or for `ttl` if that is shorter, and for at most 3,660 days.
+    #[prost(bytes = "vec", tag = "8")]
+    pub certificate: ::prost::alloc::vec::Vec<u8>,
 }
 /// Response for `LoginRoleService.CreateLoginSecret`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -2075,6 +2079,7 @@ impl ::core::fmt::Debug for CreateLoginSecretRequest {
             .field("request_id", &self.request_id)
             .field("validate_only", &self.validate_only)
             .field("period", &self.period)
+            .field("certificate", &self.certificate)
             .finish()
     }
 }

@@ -44,7 +44,7 @@ pub struct Record {
     /// The caller's `address:port`, for a call over the network.
     #[prost(string, tag = "12")]
     pub source: ::prost::alloc::string::String,
-    /// `grpc`, `http`, `console`, `vault`, `aws` or `admin_socket`. Empty for a node's own work.
+    /// `grpc`, `http`, `console`, `vault`, `aws`, `kmip` or `admin_socket`. Empty for a node's own work.
     #[prost(string, tag = "13")]
     pub front_end: ::prost::alloc::string::String,
     /// Identifies the credential that the caller authenticated with, if any (docs/spec/audit.md §2).
@@ -62,10 +62,10 @@ pub struct Gap {
     /// Index of the first missing record.
     #[prost(uint64, tag = "2")]
     pub start_index: u64,
-    /// Index after the last missing record. Equal to `start_index` if the cause is `unknown_tail`.
+    /// Index after the last missing record. Equal to `start_index` if the cause is `unknown_tail` or `unsynced`.
     #[prost(uint64, tag = "3")]
     pub end_index: u64,
-    /// `archived`, `pruned`, `not_restored`, `unknown_tail`, `lost` or `missing` (docs/spec/audit.md §1).
+    /// `archived`, `pruned`, `not_restored`, `unknown_tail`, `unsynced`, `lost` or `missing` (docs/spec/audit.md §1).
     #[prost(string, tag = "4")]
     pub cause: ::prost::alloc::string::String,
 }

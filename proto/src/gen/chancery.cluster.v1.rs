@@ -654,7 +654,7 @@ pub struct Binding {
     pub principal: ::prost::alloc::string::String,
     /// One of `admin`, `key-admin`, `key-user`, `key-encrypter`, `key-decrypter`, `key-signer`, `key-verifier`,
     /// `entry-admin`, `policy-admin`, `auditor`, `masker`, `unmasker`, `partial-unmasker`, `subject-user`,
-    /// `subject-admin`, `certificate-requester`, `certificate-admin`, `deployer` and `deliverer`.
+    /// `subject-admin`, `certificate-requester`, `certificate-admin`, `kmip-client`, `deployer` and `deliverer`.
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
     /// `cluster`, `namespaces/{ns}`, `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/labels/{key}={value},…`.
@@ -664,8 +664,8 @@ pub struct Binding {
     #[prost(message, optional, tag = "4")]
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
     /// Limit on the plaintext that each holder gets in the whole scope, even if another role or a policy allows the call.
-    /// Only for `key-user`, `key-decrypter`, `unmasker`, `partial-unmasker` and `subject-user`. In GrantRole, unset keeps
-    /// the budget of an existing binding, and an empty message removes it.
+    /// Only for `key-user`, `key-decrypter`, `unmasker`, `partial-unmasker`, `subject-user` and `kmip-client`. In
+    /// GrantRole, unset keeps the budget of an existing binding, and an empty message removes it.
     #[prost(message, optional, tag = "5")]
     pub budget: ::core::option::Option<super::super::kms::v1::Budget>,
 }

@@ -119,6 +119,36 @@ pub struct Key {
     /// so a policy that would restrict access in AWS is refused with UNIMPLEMENTED.
     #[prost(string, tag = "40")]
     pub aws_key_policy: ::prost::alloc::string::String,
+    /// The KMIP object that the key holds. Set only if its purpose is KMIP.
+    #[prost(message, optional, tag = "41")]
+    pub kmip: ::core::option::Option<KmipObject>,
+}
+/// A key or secret of a KMIP client.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct KmipObject {
+    /// The client that it belongs to, usually a SPIFFE ID.
+    #[prost(string, tag = "1")]
+    pub owner: ::prost::alloc::string::String,
+    /// The unique identifier by which that client knows it.
+    #[prost(string, tag = "2")]
+    pub identifier: ::prost::alloc::string::String,
+    /// The names that the client gave it.
+    #[prost(string, repeated, tag = "3")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Its state for the client: `pre-active`, `active`, `deactivated` or `compromised`.
+    #[prost(string, tag = "4")]
+    pub state: ::prost::alloc::string::String,
+    /// Length of the secret in bits. Zero once it is destroyed.
+    #[prost(uint32, tag = "5")]
+    pub length_bits: u32,
+    /// All its attributes, each a TTLV-encoded `Attribute`. Set only by KmipService.
+    #[prost(bytes = "vec", repeated, tag = "6")]
+    pub attributes: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Its `Initial Date`. For an imported object, that is when the other server created it.
+    #[prost(message, optional, tag = "7")]
+    pub initial_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// A limit on the items that callers get in one period, on all nodes together (docs/spec/usage.md). An item is a
 /// message, stream or value that is decrypted, masked, unmasked, signed, given a MAC, or re-encrypted other than by a
@@ -1045,6 +1075,10 @@ pub enum Algorithm {
     EcdsaP521Sha512 = 42,
     /// OpenBao's `xchacha20-poly1305`.
     VaultXchacha20Poly1305 = 43,
+    /// A KMIP client's AES key of 128, 192 or 256 bits. Only KmipService creates it.
+    KmipAes = 44,
+    /// A KMIP client's secret data. Only KmipService creates it.
+    KmipSecretData = 45,
 }
 impl Algorithm {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1097,6 +1131,8 @@ impl Algorithm {
             Self::RsaSign4096 => "ALGORITHM_RSA_SIGN_4096",
             Self::EcdsaP521Sha512 => "ALGORITHM_ECDSA_P521_SHA_512",
             Self::VaultXchacha20Poly1305 => "ALGORITHM_VAULT_XCHACHA20_POLY1305",
+            Self::KmipAes => "ALGORITHM_KMIP_AES",
+            Self::KmipSecretData => "ALGORITHM_KMIP_SECRET_DATA",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1150,6 +1186,8 @@ impl Algorithm {
             "ALGORITHM_RSA_SIGN_4096" => Some(Self::RsaSign4096),
             "ALGORITHM_ECDSA_P521_SHA_512" => Some(Self::EcdsaP521Sha512),
             "ALGORITHM_VAULT_XCHACHA20_POLY1305" => Some(Self::VaultXchacha20Poly1305),
+            "ALGORITHM_KMIP_AES" => Some(Self::KmipAes),
+            "ALGORITHM_KMIP_SECRET_DATA" => Some(Self::KmipSecretData),
             _ => None,
         }
     }
@@ -1176,6 +1214,8 @@ pub enum Purpose {
     DeterministicEncryption = 7,
     /// Mask.
     Tokenization = 8,
+    /// The operations of the KMIP port, and no others.
+    Kmip = 9,
 }
 impl Purpose {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1193,6 +1233,7 @@ impl Purpose {
             Self::FormatPreservingEncryption => "PURPOSE_FORMAT_PRESERVING_ENCRYPTION",
             Self::DeterministicEncryption => "PURPOSE_DETERMINISTIC_ENCRYPTION",
             Self::Tokenization => "PURPOSE_TOKENIZATION",
+            Self::Kmip => "PURPOSE_KMIP",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1209,6 +1250,7 @@ impl Purpose {
             }
             "PURPOSE_DETERMINISTIC_ENCRYPTION" => Some(Self::DeterministicEncryption),
             "PURPOSE_TOKENIZATION" => Some(Self::Tokenization),
+            "PURPOSE_KMIP" => Some(Self::Kmip),
             _ => None,
         }
     }
@@ -2971,6 +3013,299 @@ crate::rpc::method!(
     BidiStreaming, "/chancery.kms.v1.CryptoService/DecryptStream", DecryptStreamRequest,
     DecryptStreamResponse
 );
+/// Request for `KmipService.CreateKmipObject`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateKmipObjectRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// The identifier of the new object, at most 255 bytes.
+    #[prost(string, tag = "2")]
+    pub identifier: ::prost::alloc::string::String,
+    /// The attributes of the new object.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub attributes: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The `Symmetric Key` or `Secret Data` to store. If empty, an AES key is generated.
+    #[prost(bytes = "vec", tag = "4")]
+    pub object: ::prost::alloc::vec::Vec<u8>,
+    /// The identifier of the caller's key that the new one replaces. It inherits that key's names and attributes.
+    #[prost(string, tag = "5")]
+    pub replaces: ::prost::alloc::string::String,
+    /// With `replaces`, the seconds until the new key becomes active.
+    #[prost(uint32, optional, tag = "6")]
+    pub offset_seconds: ::core::option::Option<u32>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155).
+    #[prost(string, tag = "7")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "8")]
+    pub validate_only: bool,
+}
+/// Request for `KmipService.ImportKmipObject`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ImportKmipObjectRequest {
+    /// The namespace, which must be that of the owner.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// The identifier that the other server gave the object, at most 255 bytes.
+    #[prost(string, tag = "2")]
+    pub identifier: ::prost::alloc::string::String,
+    /// The object's attributes there.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub attributes: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The `Symmetric Key` or `Secret Data`.
+    #[prost(bytes = "vec", tag = "4")]
+    pub object: ::prost::alloc::vec::Vec<u8>,
+    /// The SPIFFE ID of the client that gets the object.
+    #[prost(string, tag = "5")]
+    pub owner: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155).
+    #[prost(string, tag = "6")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "7")]
+    pub validate_only: bool,
+}
+/// Request for `KmipService.LocateKmipObjects`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LocateKmipObjectsRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// The attributes that an object must have.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub attributes: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Number of results to skip.
+    #[prost(uint32, tag = "3")]
+    pub offset: u32,
+    /// Maximum number of results. If unset, all are returned. More than 10,000 fail with LIMIT_EXCEEDED.
+    #[prost(uint32, optional, tag = "4")]
+    pub max_items: ::core::option::Option<u32>,
+}
+/// Response for `KmipService.LocateKmipObjects`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LocateKmipObjectsResponse {
+    /// The identifiers of the objects.
+    #[prost(string, repeated, tag = "1")]
+    pub identifiers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of all matching objects. Unset if the search stopped at `max_items`.
+    #[prost(uint32, optional, tag = "2")]
+    pub total: ::core::option::Option<u32>,
+}
+/// Request for `KmipService.GetKmipObject`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetKmipObjectRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// The object's identifier.
+    #[prost(string, tag = "2")]
+    pub identifier: ::prost::alloc::string::String,
+}
+/// Request for `KmipService.UpdateKmipObject`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+pub struct UpdateKmipObjectRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// The object's identifier.
+    #[prost(string, tag = "2")]
+    pub identifier: ::prost::alloc::string::String,
+    /// What to do.
+    #[prost(enumeration = "KmipChange", tag = "3")]
+    pub change: i32,
+    /// The attributes that `change` needs.
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub attributes: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155).
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "6")]
+    pub validate_only: bool,
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the current etag of the key (AIP-154).
+    #[prost(string, tag = "7")]
+    pub etag: ::prost::alloc::string::String,
+}
+/// Request for `KmipService.DestroyKmipObject`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DestroyKmipObjectRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// The object's identifier.
+    #[prost(string, tag = "2")]
+    pub identifier: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155).
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the current etag of the key (AIP-154).
+    #[prost(string, tag = "5")]
+    pub etag: ::prost::alloc::string::String,
+}
+/// Request for `KmipService.ExportKmipObject`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ExportKmipObjectRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// The object's identifier.
+    #[prost(string, tag = "2")]
+    pub identifier: ::prost::alloc::string::String,
+}
+/// Response for `KmipService.ExportKmipObject`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ExportKmipObjectResponse {
+    /// The `Symmetric Key` or `Secret Data`.
+    #[prost(bytes = "vec", tag = "1")]
+    pub object: ::prost::alloc::vec::Vec<u8>,
+}
+/// The input or the output of an encryption or decryption.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct KmipCipherData {
+    /// The plaintext or ciphertext.
+    #[prost(bytes = "vec", tag = "1")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+    /// The IV. An encryption generates one if its input has none.
+    #[prost(bytes = "vec", tag = "2")]
+    pub iv: ::prost::alloc::vec::Vec<u8>,
+    /// The authentication tag of a GCM ciphertext.
+    #[prost(bytes = "vec", tag = "3")]
+    pub tag: ::prost::alloc::vec::Vec<u8>,
+    /// Input only. The data that GCM also authenticates.
+    #[prost(bytes = "vec", tag = "4")]
+    pub associated_data: ::prost::alloc::vec::Vec<u8>,
+    /// Input only. The `Cryptographic Parameters`. If empty, the object's attribute applies.
+    #[prost(bytes = "vec", tag = "5")]
+    pub parameters: ::prost::alloc::vec::Vec<u8>,
+}
+/// Request for `KmipService.EncryptWithKmipObject`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct EncryptWithKmipObjectRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// The object's identifier.
+    #[prost(string, tag = "2")]
+    pub identifier: ::prost::alloc::string::String,
+    /// The plaintext.
+    #[prost(message, optional, tag = "3")]
+    pub input: ::core::option::Option<KmipCipherData>,
+}
+/// Request for `KmipService.DecryptWithKmipObject`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DecryptWithKmipObjectRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// The object's identifier.
+    #[prost(string, tag = "2")]
+    pub identifier: ::prost::alloc::string::String,
+    /// The ciphertext.
+    #[prost(message, optional, tag = "3")]
+    pub input: ::core::option::Option<KmipCipherData>,
+}
+/// What `KmipService.UpdateKmipObject` does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum KmipChange {
+    /// Not specified.
+    Unspecified = 0,
+    /// Adds the attribute.
+    AddAttribute = 1,
+    /// Replaces the attribute that has the same name and index.
+    ModifyAttribute = 2,
+    /// Deletes the attribute that has the same name and index.
+    DeleteAttribute = 3,
+    /// Activates the object.
+    Activate = 4,
+    /// Revokes the object, with the attributes `Revocation Reason` and optionally `Compromise Occurrence Date`.
+    Revoke = 5,
+}
+impl KmipChange {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "KMIP_CHANGE_UNSPECIFIED",
+            Self::AddAttribute => "KMIP_CHANGE_ADD_ATTRIBUTE",
+            Self::ModifyAttribute => "KMIP_CHANGE_MODIFY_ATTRIBUTE",
+            Self::DeleteAttribute => "KMIP_CHANGE_DELETE_ATTRIBUTE",
+            Self::Activate => "KMIP_CHANGE_ACTIVATE",
+            Self::Revoke => "KMIP_CHANGE_REVOKE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "KMIP_CHANGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "KMIP_CHANGE_ADD_ATTRIBUTE" => Some(Self::AddAttribute),
+            "KMIP_CHANGE_MODIFY_ATTRIBUTE" => Some(Self::ModifyAttribute),
+            "KMIP_CHANGE_DELETE_ATTRIBUTE" => Some(Self::DeleteAttribute),
+            "KMIP_CHANGE_ACTIVATE" => Some(Self::Activate),
+            "KMIP_CHANGE_REVOKE" => Some(Self::Revoke),
+            _ => None,
+        }
+    }
+}
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KmipService/CreateKmipObject", CreateKmipObjectRequest,
+    KmipObject
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KmipService/ImportKmipObject", ImportKmipObjectRequest,
+    KmipObject
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KmipService/LocateKmipObjects", LocateKmipObjectsRequest,
+    LocateKmipObjectsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KmipService/GetKmipObject", GetKmipObjectRequest, KmipObject
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KmipService/UpdateKmipObject", UpdateKmipObjectRequest,
+    KmipObject
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KmipService/DestroyKmipObject", DestroyKmipObjectRequest,
+    KmipObject
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KmipService/ExportKmipObject", ExportKmipObjectRequest,
+    ExportKmipObjectResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KmipService/EncryptWithKmipObject",
+    EncryptWithKmipObjectRequest, KmipCipherData
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KmipService/DecryptWithKmipObject",
+    DecryptWithKmipObjectRequest, KmipCipherData
+);
 /// Request for `MaskingService.Mask`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -3783,6 +4118,55 @@ impl ::core::fmt::Debug for DecryptStreamResponse {
             .field("plaintext_crc32c", &::core::format_args!("<redacted>"))
             .field("key", &self.key)
             .field("version", &self.version)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for CreateKmipObjectRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("CreateKmipObjectRequest")
+            .field("parent", &self.parent)
+            .field("identifier", &self.identifier)
+            .field("attributes", &self.attributes)
+            .field("object", &::core::format_args!("<{} bytes>", self.object.len()))
+            .field("replaces", &self.replaces)
+            .field("offset_seconds", &self.offset_seconds)
+            .field("request_id", &self.request_id)
+            .field("validate_only", &self.validate_only)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for ImportKmipObjectRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("ImportKmipObjectRequest")
+            .field("parent", &self.parent)
+            .field("identifier", &self.identifier)
+            .field("attributes", &self.attributes)
+            .field("object", &::core::format_args!("<{} bytes>", self.object.len()))
+            .field("owner", &self.owner)
+            .field("request_id", &self.request_id)
+            .field("validate_only", &self.validate_only)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for ExportKmipObjectResponse {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("ExportKmipObjectResponse")
+            .field("object", &::core::format_args!("<{} bytes>", self.object.len()))
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for KmipCipherData {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("KmipCipherData")
+            .field("data", &::core::format_args!("<{} bytes>", self.data.len()))
+            .field("iv", &self.iv)
+            .field("tag", &self.tag)
+            .field("associated_data", &self.associated_data)
+            .field("parameters", &self.parameters)
             .finish()
     }
 }

@@ -769,7 +769,7 @@ crate::rpc::method!(
     Unary, "/chancery.security.v1.FindingService/ResolveFinding", ResolveFindingRequest,
     Finding
 );
-/// The settings of detection and response.
+/// The settings of auditing, detection and response.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -792,6 +792,10 @@ pub struct SecuritySettings {
     /// Changes whenever the settings do.
     #[prost(string, tag = "6")]
     pub etag: ::prost::alloc::string::String,
+    /// If true, reads and key operations are answered once their audit records are written, but before they are synced.
+    /// A power cut can then lose the last records (docs/spec/audit.md §5).
+    #[prost(bool, tag = "7")]
+    pub deferred_audit_sync: bool,
 }
 /// The seven security metrics. A metric that has no data is unset.
 #[derive(Debug)]
@@ -1101,6 +1105,10 @@ pub struct UpdateSecuritySettingsRequest {
     /// Rules to turn on again.
     #[prost(string, repeated, tag = "6")]
     pub enable_rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If true, reads and key operations are answered once their audit records are written, but before they are synced.
+    /// A power cut can then lose the last records (docs/spec/audit.md §5).
+    #[prost(bool, optional, tag = "11")]
+    pub deferred_audit_sync: ::core::option::Option<bool>,
     /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
     #[prost(string, tag = "7")]
     pub etag: ::prost::alloc::string::String,

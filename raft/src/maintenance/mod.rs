@@ -5,6 +5,7 @@
 //! - Records the synced end of the log in the durable watermark file.
 //! - Triggers snapshots when the log has grown.
 //! - Purges the log up to the older of two verified snapshots.
+//! - Frees the space of the obsolete snapshot, a part at a time.
 //! - Checks free disk space.
 //! - Publishes the node's status.
 
@@ -133,6 +134,7 @@ impl<M: Machine> Maintenance<M> {
                     self.advance_watermark().await;
                     self.snapshot_if_due(&mut growth, startup_index).await;
                     self.advance_erasure().await;
+                    self.shrink_obsolete_snapshot().await;
                 }
             }
             let newest = metrics.borrow_watched().snapshot;
@@ -236,7 +238,7 @@ impl<M: Machine> Maintenance<M> {
     /// Advances a pending erasure by one of two steps:
     ///
     /// 1. Close the log file that contains the entries to erase.
-    /// 2. Once the log is purged past the end of that file, delete the snapshots that were set aside as corrupt, and
+    /// 2. Once the log is purged past the end of that file, delete the obsolete and the quarantined snapshots, and
     ///    wait for the file to be removed.
     ///
     /// The file is not closed until there is space for another snapshot. Destroyed data is never served, so erasure can
@@ -247,6 +249,7 @@ impl<M: Machine> Maintenance<M> {
         }
         let (snapshots, disk_monitor) = (self.snapshots.clone(), self.disk_monitor.clone());
         let missing_bytes = blocking(move || {
+            snapshots.shrink_obsolete(true)?;
             disk_monitor.refresh()?;
             Ok(disk_monitor.missing_bytes(snapshots.newest_size()?))
         });
@@ -262,13 +265,23 @@ impl<M: Machine> Maintenance<M> {
             let purged = self.log.purged().map(|position| position.index);
             let Some(upto) = purged.and_then(|purged| self.erasure.erasable_index(purged)) else { return };
             let snapshots = self.snapshots.clone();
-            match blocking(move || snapshots.remove_quarantined()).await {
+            match blocking(move || snapshots.remove_unused()).await {
                 Ok(()) => self.log.wait_for_file_removal().await.map(|()| self.erasure.record_erased(upto)),
                 Err(error) => Err(error),
             }
         };
         if let Err(error) = result {
             tracing::warn!(%error, "erasure failed; the data is still on disk");
+        }
+    }
+
+    /// Frees the next part of the obsolete snapshot, or all of it if disk space is low.
+    async fn shrink_obsolete_snapshot(&self) {
+        let (snapshots, is_urgent) = (self.snapshots.clone(), self.disk_monitor.disk_space() != DiskSpace::Sufficient);
+        if snapshots.has_obsolete()
+            && let Err(error) = blocking(move || snapshots.shrink_obsolete(is_urgent)).await
+        {
+            tracing::warn!(%error, "failed to remove an obsolete snapshot");
         }
     }
 

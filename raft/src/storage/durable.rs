@@ -28,14 +28,20 @@ const TRUNCATE_STEP_BYTES: u64 = 2 << 20;
 /// Removes a large file by truncating it in steps. Otherwise the file system frees all its blocks in one journal
 /// transaction, which stalls concurrent log syncs (70 ms for 90 MB on ext4).
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    shrink(path, u64::MAX).map(drop)
+}
+
+/// Like [`remove`], but only cuts `bytes_max` bytes off a file that is longer. Returns whether the file was removed.
+pub(crate) fn shrink(path: &Path, bytes_max: u64) -> io::Result<bool> {
     let file = OpenOptions::new().write(true).open(path)?;
     let mut length = file.metadata()?.len();
-    while length > TRUNCATE_STEP_BYTES {
+    let kept = length.saturating_sub(bytes_max);
+    while length > kept.max(TRUNCATE_STEP_BYTES) {
         length -= TRUNCATE_STEP_BYTES;
         file.set_len(length)?;
     }
     drop(file);
-    fs::remove_file(path)
+    if kept > 0 { Ok(false) } else { fs::remove_file(path).map(|()| true) }
 }
 
 /// Syncs the parent directory of `path`, which makes the creation or removal of `path` durable.

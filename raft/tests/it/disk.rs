@@ -6,9 +6,30 @@ use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::common::{KnownKeys, LineMachine, TIMEOUT, TestNode, lines, list_files, propose_lines, wait_until_leader};
-use raft::{Machine as _, OpenError, RaftHandle};
+use crate::common::{
+    KnownKeys, LineMachine, TIMEOUT, TestCipher, TestNode, lines, list_files, propose_lines, wait_until_leader,
+};
+use crate::snapshots::wait_until;
+use raft::{FileKind, Machine as _, OpenError, RaftHandle, RecordAuthError, RecordCipher};
+
+/// Counts how often a snapshot record with the line `round 0` is decrypted.
+struct CountingCipher(Arc<dyn RecordCipher>, AtomicU64);
+
+impl RecordCipher for CountingCipher {
+    fn encrypt(&self, kind: FileKind, aad: &[u8], plaintext: &[u8]) -> Vec<u8> {
+        self.0.encrypt(kind, aad, plaintext)
+    }
+
+    fn decrypt(&self, kind: FileKind, aad: &[u8], ciphertext: &[u8]) -> Result<Vec<u8>, RecordAuthError> {
+        let plaintext = self.0.decrypt(kind, aad, ciphertext)?;
+        if kind == FileKind::Snapshot && plaintext.windows(7).any(|window| window == b"round 0") {
+            self.1.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(plaintext)
+    }
+}
 
 async fn reopen(node: &TestNode) -> Result<RaftHandle<LineMachine>, OpenError> {
     node.try_open(&KnownKeys::from_nodes([node])).await
@@ -51,11 +72,19 @@ async fn snapshots_restore_purged_entries() {
     let node = TestNode::new(1).await;
     let before = populate_with_snapshots(&node).await;
     assert_eq!(node.snapshots().len(), 2, "two snapshots must be kept");
-    let reopened = reopen(&node).await.unwrap();
+    let cipher = Arc::new(CountingCipher(TestCipher::with_key(node.storage_key), AtomicU64::new(0)));
+    let peer_config = node.peer_config(&KnownKeys::from_nodes([&node]));
+    let reopened = RaftHandle::open(node.config(), LineMachine::default(), cipher.clone(), peer_config).await.unwrap();
+    assert_eq!(cipher.1.load(Ordering::Relaxed), 1, "startup must read the snapshot only once");
     wait_until_leader(&reopened).await;
     assert_eq!(lines(&reopened), before);
     propose_lines(&reopened, "more", 1).await;
     assert_eq!(lines(&reopened).len(), before.len() + 1);
+
+    // The maintenance task finishes the removal of a large obsolete snapshot.
+    OpenOptions::new().write(true).open(&node.snapshots()[0]).unwrap().set_len(12 << 20).unwrap();
+    reopened.trigger_snapshot(TIMEOUT).await.unwrap();
+    wait_until("only two snapshots are left", || node.snapshots().len() == 2).await;
     reopened.shutdown().await;
 }
 

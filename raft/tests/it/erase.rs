@@ -99,6 +99,8 @@ async fn erasure_removes_data_from_all_files() {
     // The secret is in the log and in a snapshot. Also put it in a quarantined snapshot.
     let (log, snapshots) = (node.log_dir(), node.config().dir.join("snapshots"));
     assert!(!files_with_secret(&log).is_empty() && !files_with_secret(&snapshots).is_empty());
+    // A snapshot of this size is normally removed over many seconds.
+    std::fs::File::options().write(true).open(&node.snapshots()[0]).unwrap().set_len(128 << 20).unwrap();
     std::fs::write(snapshots.join("1-1.damaged"), SECRET).unwrap();
 
     // Keep appending during the erasure. Later entries must not prevent removal of the closed file.

@@ -59,7 +59,7 @@ fn received_bytes(node: &TestNode) -> u64 {
     incoming_files(node).first().map_or(0, |path| fs::metadata(path).unwrap().len() / CHUNK_BYTES * CHUNK_BYTES)
 }
 
-async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+pub(crate) async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let poll = async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;

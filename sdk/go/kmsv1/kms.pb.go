@@ -122,6 +122,10 @@ const (
 	Algorithm_ALGORITHM_ECDSA_P521_SHA_512 Algorithm = 42
 	// OpenBao's `xchacha20-poly1305`.
 	Algorithm_ALGORITHM_VAULT_XCHACHA20_POLY1305 Algorithm = 43
+	// A KMIP client's AES key of 128, 192 or 256 bits. Only KmipService creates it.
+	Algorithm_ALGORITHM_KMIP_AES Algorithm = 44
+	// A KMIP client's secret data. Only KmipService creates it.
+	Algorithm_ALGORITHM_KMIP_SECRET_DATA Algorithm = 45
 )
 
 // Enum value maps for Algorithm.
@@ -171,6 +175,8 @@ var (
 		41: "ALGORITHM_RSA_SIGN_4096",
 		42: "ALGORITHM_ECDSA_P521_SHA_512",
 		43: "ALGORITHM_VAULT_XCHACHA20_POLY1305",
+		44: "ALGORITHM_KMIP_AES",
+		45: "ALGORITHM_KMIP_SECRET_DATA",
 	}
 	Algorithm_value = map[string]int32{
 		"ALGORITHM_UNSPECIFIED":                   0,
@@ -217,6 +223,8 @@ var (
 		"ALGORITHM_RSA_SIGN_4096":                 41,
 		"ALGORITHM_ECDSA_P521_SHA_512":            42,
 		"ALGORITHM_VAULT_XCHACHA20_POLY1305":      43,
+		"ALGORITHM_KMIP_AES":                      44,
+		"ALGORITHM_KMIP_SECRET_DATA":              45,
 	}
 )
 
@@ -269,6 +277,8 @@ const (
 	Purpose_PURPOSE_DETERMINISTIC_ENCRYPTION Purpose = 7
 	// Mask.
 	Purpose_PURPOSE_TOKENIZATION Purpose = 8
+	// The operations of the KMIP port, and no others.
+	Purpose_PURPOSE_KMIP Purpose = 9
 )
 
 // Enum value maps for Purpose.
@@ -283,6 +293,7 @@ var (
 		6: "PURPOSE_FORMAT_PRESERVING_ENCRYPTION",
 		7: "PURPOSE_DETERMINISTIC_ENCRYPTION",
 		8: "PURPOSE_TOKENIZATION",
+		9: "PURPOSE_KMIP",
 	}
 	Purpose_value = map[string]int32{
 		"PURPOSE_UNSPECIFIED":                  0,
@@ -294,6 +305,7 @@ var (
 		"PURPOSE_FORMAT_PRESERVING_ENCRYPTION": 6,
 		"PURPOSE_DETERMINISTIC_ENCRYPTION":     7,
 		"PURPOSE_TOKENIZATION":                 8,
+		"PURPOSE_KMIP":                         9,
 	}
 )
 
@@ -824,7 +836,9 @@ type Key struct {
 	ProtectionPending bool `protobuf:"varint,35,opt,name=protection_pending,json=protectionPending,proto3" json:"protection_pending,omitempty"`
 	// The key policy that the AWS KMS API shows, as JSON of at most 32 KiB, or empty for AWS's default. It has no effect,
 	// so a policy that would restrict access in AWS is refused with UNIMPLEMENTED.
-	AwsKeyPolicy  string `protobuf:"bytes,40,opt,name=aws_key_policy,json=awsKeyPolicy,proto3" json:"aws_key_policy,omitempty"`
+	AwsKeyPolicy string `protobuf:"bytes,40,opt,name=aws_key_policy,json=awsKeyPolicy,proto3" json:"aws_key_policy,omitempty"`
+	// The KMIP object that the key holds. Set only if its purpose is KMIP.
+	Kmip          *KmipObject `protobuf:"bytes,41,opt,name=kmip,proto3" json:"kmip,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1118,6 +1132,113 @@ func (x *Key) GetAwsKeyPolicy() string {
 	return ""
 }
 
+func (x *Key) GetKmip() *KmipObject {
+	if x != nil {
+		return x.Kmip
+	}
+	return nil
+}
+
+// A key or secret of a KMIP client.
+type KmipObject struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The client that it belongs to, usually a SPIFFE ID.
+	Owner string `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	// The unique identifier by which that client knows it.
+	Identifier string `protobuf:"bytes,2,opt,name=identifier,proto3" json:"identifier,omitempty"`
+	// The names that the client gave it.
+	Names []string `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	// Its state for the client: `pre-active`, `active`, `deactivated` or `compromised`.
+	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
+	// Length of the secret in bits. Zero once it is destroyed.
+	LengthBits uint32 `protobuf:"varint,5,opt,name=length_bits,json=lengthBits,proto3" json:"length_bits,omitempty"`
+	// All its attributes, each a TTLV-encoded `Attribute`. Set only by KmipService.
+	Attributes [][]byte `protobuf:"bytes,6,rep,name=attributes,proto3" json:"attributes,omitempty"`
+	// Its `Initial Date`. For an imported object, that is when the other server created it.
+	InitialTime   *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=initial_time,json=initialTime,proto3" json:"initial_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KmipObject) Reset() {
+	*x = KmipObject{}
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KmipObject) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KmipObject) ProtoMessage() {}
+
+func (x *KmipObject) ProtoReflect() protoreflect.Message {
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KmipObject.ProtoReflect.Descriptor instead.
+func (*KmipObject) Descriptor() ([]byte, []int) {
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *KmipObject) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *KmipObject) GetIdentifier() string {
+	if x != nil {
+		return x.Identifier
+	}
+	return ""
+}
+
+func (x *KmipObject) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *KmipObject) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *KmipObject) GetLengthBits() uint32 {
+	if x != nil {
+		return x.LengthBits
+	}
+	return 0
+}
+
+func (x *KmipObject) GetAttributes() [][]byte {
+	if x != nil {
+		return x.Attributes
+	}
+	return nil
+}
+
+func (x *KmipObject) GetInitialTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.InitialTime
+	}
+	return nil
+}
+
 // A limit on the items that callers get in one period, on all nodes together (docs/spec/usage.md). An item is a
 // message, stream or value that is decrypted, masked, unmasked, signed, given a MAC, or re-encrypted other than by a
 // rewrap. Calls beyond the limit fail with BUDGET_EXHAUSTED. In a request, an empty message means no budget.
@@ -1133,7 +1254,7 @@ type Budget struct {
 
 func (x *Budget) Reset() {
 	*x = Budget{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[1]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1145,7 +1266,7 @@ func (x *Budget) String() string {
 func (*Budget) ProtoMessage() {}
 
 func (x *Budget) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[1]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1158,7 +1279,7 @@ func (x *Budget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Budget.ProtoReflect.Descriptor instead.
 func (*Budget) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{1}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Budget) GetItems() uint64 {
@@ -1194,7 +1315,7 @@ type MaskingSettings struct {
 
 func (x *MaskingSettings) Reset() {
 	*x = MaskingSettings{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[2]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1206,7 +1327,7 @@ func (x *MaskingSettings) String() string {
 func (*MaskingSettings) ProtoMessage() {}
 
 func (x *MaskingSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[2]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1219,7 +1340,7 @@ func (x *MaskingSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaskingSettings.ProtoReflect.Descriptor instead.
 func (*MaskingSettings) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{2}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *MaskingSettings) GetTemplate() MaskingTemplate {
@@ -1271,7 +1392,7 @@ type UsageLimits struct {
 
 func (x *UsageLimits) Reset() {
 	*x = UsageLimits{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[3]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1283,7 +1404,7 @@ func (x *UsageLimits) String() string {
 func (*UsageLimits) ProtoMessage() {}
 
 func (x *UsageLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[3]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1296,7 +1417,7 @@ func (x *UsageLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageLimits.ProtoReflect.Descriptor instead.
 func (*UsageLimits) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{3}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *UsageLimits) GetUses() uint64 {
@@ -1328,7 +1449,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[4]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1340,7 +1461,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[4]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1353,7 +1474,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{4}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Usage) GetUses() uint64 {
@@ -1395,7 +1516,7 @@ type RotationForecast struct {
 
 func (x *RotationForecast) Reset() {
 	*x = RotationForecast{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[5]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1528,7 @@ func (x *RotationForecast) String() string {
 func (*RotationForecast) ProtoMessage() {}
 
 func (x *RotationForecast) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[5]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1541,7 @@ func (x *RotationForecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotationForecast.ProtoReflect.Descriptor instead.
 func (*RotationForecast) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{5}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *RotationForecast) GetTime() *timestamppb.Timestamp {
@@ -1478,7 +1599,7 @@ type DestructionReceipt struct {
 
 func (x *DestructionReceipt) Reset() {
 	*x = DestructionReceipt{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[6]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1611,7 @@ func (x *DestructionReceipt) String() string {
 func (*DestructionReceipt) ProtoMessage() {}
 
 func (x *DestructionReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[6]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1624,7 @@ func (x *DestructionReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DestructionReceipt.ProtoReflect.Descriptor instead.
 func (*DestructionReceipt) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{6}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DestructionReceipt) GetVersions() []uint32 {
@@ -1579,7 +1700,7 @@ type NodeErasure struct {
 
 func (x *NodeErasure) Reset() {
 	*x = NodeErasure{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[7]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1591,7 +1712,7 @@ func (x *NodeErasure) String() string {
 func (*NodeErasure) ProtoMessage() {}
 
 func (x *NodeErasure) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[7]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1604,7 +1725,7 @@ func (x *NodeErasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeErasure.ProtoReflect.Descriptor instead.
 func (*NodeErasure) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{7}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *NodeErasure) GetNode() uint64 {
@@ -1670,7 +1791,7 @@ type KeyVersion struct {
 
 func (x *KeyVersion) Reset() {
 	*x = KeyVersion{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[8]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1682,7 +1803,7 @@ func (x *KeyVersion) String() string {
 func (*KeyVersion) ProtoMessage() {}
 
 func (x *KeyVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[8]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1695,7 +1816,7 @@ func (x *KeyVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyVersion.ProtoReflect.Descriptor instead.
 func (*KeyVersion) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{8}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KeyVersion) GetName() string {
@@ -1809,7 +1930,7 @@ type VersionActivity struct {
 
 func (x *VersionActivity) Reset() {
 	*x = VersionActivity{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[9]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1821,7 +1942,7 @@ func (x *VersionActivity) String() string {
 func (*VersionActivity) ProtoMessage() {}
 
 func (x *VersionActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[9]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1834,7 +1955,7 @@ func (x *VersionActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionActivity.ProtoReflect.Descriptor instead.
 func (*VersionActivity) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{9}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VersionActivity) GetProtectCount() uint64 {
@@ -1950,7 +2071,7 @@ type CreateKeyRequest struct {
 
 func (x *CreateKeyRequest) Reset() {
 	*x = CreateKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[10]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1962,7 +2083,7 @@ func (x *CreateKeyRequest) String() string {
 func (*CreateKeyRequest) ProtoMessage() {}
 
 func (x *CreateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[10]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1975,7 +2096,7 @@ func (x *CreateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{10}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateKeyRequest) GetParent() string {
@@ -2147,7 +2268,7 @@ type WrappedKey struct {
 
 func (x *WrappedKey) Reset() {
 	*x = WrappedKey{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[11]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2159,7 +2280,7 @@ func (x *WrappedKey) String() string {
 func (*WrappedKey) ProtoMessage() {}
 
 func (x *WrappedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[11]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2172,7 +2293,7 @@ func (x *WrappedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WrappedKey.ProtoReflect.Descriptor instead.
 func (*WrappedKey) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{11}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WrappedKey) GetWrappingKey() string {
@@ -2222,7 +2343,7 @@ type ImportKeyRequest struct {
 
 func (x *ImportKeyRequest) Reset() {
 	*x = ImportKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[12]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2234,7 +2355,7 @@ func (x *ImportKeyRequest) String() string {
 func (*ImportKeyRequest) ProtoMessage() {}
 
 func (x *ImportKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[12]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2247,7 +2368,7 @@ func (x *ImportKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyRequest.ProtoReflect.Descriptor instead.
 func (*ImportKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{12}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ImportKeyRequest) GetKey() *CreateKeyRequest {
@@ -2299,7 +2420,7 @@ type ImportKeyVersionRequest struct {
 
 func (x *ImportKeyVersionRequest) Reset() {
 	*x = ImportKeyVersionRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[13]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2311,7 +2432,7 @@ func (x *ImportKeyVersionRequest) String() string {
 func (*ImportKeyVersionRequest) ProtoMessage() {}
 
 func (x *ImportKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[13]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2324,7 +2445,7 @@ func (x *ImportKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*ImportKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{13}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ImportKeyVersionRequest) GetName() string {
@@ -2387,7 +2508,7 @@ type ExportKeyVersionRequest struct {
 
 func (x *ExportKeyVersionRequest) Reset() {
 	*x = ExportKeyVersionRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[14]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2399,7 +2520,7 @@ func (x *ExportKeyVersionRequest) String() string {
 func (*ExportKeyVersionRequest) ProtoMessage() {}
 
 func (x *ExportKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[14]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2412,7 +2533,7 @@ func (x *ExportKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*ExportKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{14}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ExportKeyVersionRequest) GetName() string {
@@ -2462,7 +2583,7 @@ type ExportKeyVersionResponse struct {
 
 func (x *ExportKeyVersionResponse) Reset() {
 	*x = ExportKeyVersionResponse{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[15]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2474,7 +2595,7 @@ func (x *ExportKeyVersionResponse) String() string {
 func (*ExportKeyVersionResponse) ProtoMessage() {}
 
 func (x *ExportKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[15]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2487,7 +2608,7 @@ func (x *ExportKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*ExportKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{15}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ExportKeyVersionResponse) GetWrappedKey() []byte {
@@ -2542,7 +2663,7 @@ type ListKeysRequest struct {
 
 func (x *ListKeysRequest) Reset() {
 	*x = ListKeysRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[16]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2554,7 +2675,7 @@ func (x *ListKeysRequest) String() string {
 func (*ListKeysRequest) ProtoMessage() {}
 
 func (x *ListKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[16]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2567,7 +2688,7 @@ func (x *ListKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListKeysRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{16}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListKeysRequest) GetParent() string {
@@ -2611,7 +2732,7 @@ type ListKeysResponse struct {
 
 func (x *ListKeysResponse) Reset() {
 	*x = ListKeysResponse{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[17]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2623,7 +2744,7 @@ func (x *ListKeysResponse) String() string {
 func (*ListKeysResponse) ProtoMessage() {}
 
 func (x *ListKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[17]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2636,7 +2757,7 @@ func (x *ListKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListKeysResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{17}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListKeysResponse) GetKeys() []*Key {
@@ -2664,7 +2785,7 @@ type GetKeyRequest struct {
 
 func (x *GetKeyRequest) Reset() {
 	*x = GetKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[18]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2676,7 +2797,7 @@ func (x *GetKeyRequest) String() string {
 func (*GetKeyRequest) ProtoMessage() {}
 
 func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[18]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2689,7 +2810,7 @@ func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{18}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetKeyRequest) GetName() string {
@@ -2716,7 +2837,7 @@ type ListKeyVersionsRequest struct {
 
 func (x *ListKeyVersionsRequest) Reset() {
 	*x = ListKeyVersionsRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[19]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2728,7 +2849,7 @@ func (x *ListKeyVersionsRequest) String() string {
 func (*ListKeyVersionsRequest) ProtoMessage() {}
 
 func (x *ListKeyVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[19]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2741,7 +2862,7 @@ func (x *ListKeyVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeyVersionsRequest.ProtoReflect.Descriptor instead.
 func (*ListKeyVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{19}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListKeyVersionsRequest) GetParent() string {
@@ -2785,7 +2906,7 @@ type ListKeyVersionsResponse struct {
 
 func (x *ListKeyVersionsResponse) Reset() {
 	*x = ListKeyVersionsResponse{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[20]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2797,7 +2918,7 @@ func (x *ListKeyVersionsResponse) String() string {
 func (*ListKeyVersionsResponse) ProtoMessage() {}
 
 func (x *ListKeyVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[20]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2810,7 +2931,7 @@ func (x *ListKeyVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeyVersionsResponse.ProtoReflect.Descriptor instead.
 func (*ListKeyVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{20}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListKeyVersionsResponse) GetVersions() []*KeyVersion {
@@ -2883,7 +3004,7 @@ type UpdateKeyRequest struct {
 
 func (x *UpdateKeyRequest) Reset() {
 	*x = UpdateKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[21]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2895,7 +3016,7 @@ func (x *UpdateKeyRequest) String() string {
 func (*UpdateKeyRequest) ProtoMessage() {}
 
 func (x *UpdateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[21]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2908,7 +3029,7 @@ func (x *UpdateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{21}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *UpdateKeyRequest) GetName() string {
@@ -3077,7 +3198,7 @@ type RotateKeyRequest struct {
 
 func (x *RotateKeyRequest) Reset() {
 	*x = RotateKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[22]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3089,7 +3210,7 @@ func (x *RotateKeyRequest) String() string {
 func (*RotateKeyRequest) ProtoMessage() {}
 
 func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[22]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3102,7 +3223,7 @@ func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{22}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RotateKeyRequest) GetName() string {
@@ -3159,7 +3280,7 @@ type ActivateKeyVersionRequest struct {
 
 func (x *ActivateKeyVersionRequest) Reset() {
 	*x = ActivateKeyVersionRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[23]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3171,7 +3292,7 @@ func (x *ActivateKeyVersionRequest) String() string {
 func (*ActivateKeyVersionRequest) ProtoMessage() {}
 
 func (x *ActivateKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[23]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3184,7 +3305,7 @@ func (x *ActivateKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*ActivateKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{23}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ActivateKeyVersionRequest) GetName() string {
@@ -3242,7 +3363,7 @@ type RestoreKeyRequest struct {
 
 func (x *RestoreKeyRequest) Reset() {
 	*x = RestoreKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[24]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3254,7 +3375,7 @@ func (x *RestoreKeyRequest) String() string {
 func (*RestoreKeyRequest) ProtoMessage() {}
 
 func (x *RestoreKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[24]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3267,7 +3388,7 @@ func (x *RestoreKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreKeyRequest.ProtoReflect.Descriptor instead.
 func (*RestoreKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{24}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RestoreKeyRequest) GetName() string {
@@ -3324,7 +3445,7 @@ type EnableKeyRequest struct {
 
 func (x *EnableKeyRequest) Reset() {
 	*x = EnableKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[25]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3336,7 +3457,7 @@ func (x *EnableKeyRequest) String() string {
 func (*EnableKeyRequest) ProtoMessage() {}
 
 func (x *EnableKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[25]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3349,7 +3470,7 @@ func (x *EnableKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableKeyRequest.ProtoReflect.Descriptor instead.
 func (*EnableKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{25}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *EnableKeyRequest) GetName() string {
@@ -3406,7 +3527,7 @@ type DisableKeyRequest struct {
 
 func (x *DisableKeyRequest) Reset() {
 	*x = DisableKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[26]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3418,7 +3539,7 @@ func (x *DisableKeyRequest) String() string {
 func (*DisableKeyRequest) ProtoMessage() {}
 
 func (x *DisableKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[26]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3431,7 +3552,7 @@ func (x *DisableKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableKeyRequest.ProtoReflect.Descriptor instead.
 func (*DisableKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{26}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DisableKeyRequest) GetName() string {
@@ -3496,7 +3617,7 @@ type DestroyKeyRequest struct {
 
 func (x *DestroyKeyRequest) Reset() {
 	*x = DestroyKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[27]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3508,7 +3629,7 @@ func (x *DestroyKeyRequest) String() string {
 func (*DestroyKeyRequest) ProtoMessage() {}
 
 func (x *DestroyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[27]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3521,7 +3642,7 @@ func (x *DestroyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DestroyKeyRequest.ProtoReflect.Descriptor instead.
 func (*DestroyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{27}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DestroyKeyRequest) GetName() string {
@@ -3595,7 +3716,7 @@ type GetPublicKeyRequest struct {
 
 func (x *GetPublicKeyRequest) Reset() {
 	*x = GetPublicKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[28]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3607,7 +3728,7 @@ func (x *GetPublicKeyRequest) String() string {
 func (*GetPublicKeyRequest) ProtoMessage() {}
 
 func (x *GetPublicKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[28]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3620,7 +3741,7 @@ func (x *GetPublicKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPublicKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetPublicKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{28}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetPublicKeyRequest) GetName() string {
@@ -3668,7 +3789,7 @@ type PublicKey struct {
 
 func (x *PublicKey) Reset() {
 	*x = PublicKey{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[29]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3680,7 +3801,7 @@ func (x *PublicKey) String() string {
 func (*PublicKey) ProtoMessage() {}
 
 func (x *PublicKey) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[29]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3693,7 +3814,7 @@ func (x *PublicKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublicKey.ProtoReflect.Descriptor instead.
 func (*PublicKey) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{29}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PublicKey) GetName() string {
@@ -3764,7 +3885,7 @@ type Alias struct {
 
 func (x *Alias) Reset() {
 	*x = Alias{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[30]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3776,7 +3897,7 @@ func (x *Alias) String() string {
 func (*Alias) ProtoMessage() {}
 
 func (x *Alias) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[30]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3789,7 +3910,7 @@ func (x *Alias) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alias.ProtoReflect.Descriptor instead.
 func (*Alias) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{30}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Alias) GetName() string {
@@ -3847,7 +3968,7 @@ type CreateAliasRequest struct {
 
 func (x *CreateAliasRequest) Reset() {
 	*x = CreateAliasRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[31]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3859,7 +3980,7 @@ func (x *CreateAliasRequest) String() string {
 func (*CreateAliasRequest) ProtoMessage() {}
 
 func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[31]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3872,7 +3993,7 @@ func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAliasRequest.ProtoReflect.Descriptor instead.
 func (*CreateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{31}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CreateAliasRequest) GetParent() string {
@@ -3929,7 +4050,7 @@ type UpdateAliasRequest struct {
 
 func (x *UpdateAliasRequest) Reset() {
 	*x = UpdateAliasRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[32]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3941,7 +4062,7 @@ func (x *UpdateAliasRequest) String() string {
 func (*UpdateAliasRequest) ProtoMessage() {}
 
 func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[32]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3954,7 +4075,7 @@ func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateAliasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{32}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *UpdateAliasRequest) GetName() string {
@@ -4009,7 +4130,7 @@ type DeleteAliasRequest struct {
 
 func (x *DeleteAliasRequest) Reset() {
 	*x = DeleteAliasRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[33]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4021,7 +4142,7 @@ func (x *DeleteAliasRequest) String() string {
 func (*DeleteAliasRequest) ProtoMessage() {}
 
 func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[33]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4034,7 +4155,7 @@ func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasRequest.ProtoReflect.Descriptor instead.
 func (*DeleteAliasRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{33}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DeleteAliasRequest) GetName() string {
@@ -4074,7 +4195,7 @@ type DeleteAliasResponse struct {
 
 func (x *DeleteAliasResponse) Reset() {
 	*x = DeleteAliasResponse{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[34]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4086,7 +4207,7 @@ func (x *DeleteAliasResponse) String() string {
 func (*DeleteAliasResponse) ProtoMessage() {}
 
 func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[34]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4099,7 +4220,7 @@ func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasResponse.ProtoReflect.Descriptor instead.
 func (*DeleteAliasResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{34}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{35}
 }
 
 // Request for `KeyService.GetAlias`.
@@ -4113,7 +4234,7 @@ type GetAliasRequest struct {
 
 func (x *GetAliasRequest) Reset() {
 	*x = GetAliasRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[35]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4125,7 +4246,7 @@ func (x *GetAliasRequest) String() string {
 func (*GetAliasRequest) ProtoMessage() {}
 
 func (x *GetAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[35]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4138,7 +4259,7 @@ func (x *GetAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAliasRequest.ProtoReflect.Descriptor instead.
 func (*GetAliasRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{35}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetAliasRequest) GetName() string {
@@ -4165,7 +4286,7 @@ type ListAliasesRequest struct {
 
 func (x *ListAliasesRequest) Reset() {
 	*x = ListAliasesRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[36]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4177,7 +4298,7 @@ func (x *ListAliasesRequest) String() string {
 func (*ListAliasesRequest) ProtoMessage() {}
 
 func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[36]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4190,7 +4311,7 @@ func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesRequest.ProtoReflect.Descriptor instead.
 func (*ListAliasesRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{36}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListAliasesRequest) GetParent() string {
@@ -4234,7 +4355,7 @@ type ListAliasesResponse struct {
 
 func (x *ListAliasesResponse) Reset() {
 	*x = ListAliasesResponse{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[37]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4246,7 +4367,7 @@ func (x *ListAliasesResponse) String() string {
 func (*ListAliasesResponse) ProtoMessage() {}
 
 func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[37]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4259,7 +4380,7 @@ func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesResponse.ProtoReflect.Descriptor instead.
 func (*ListAliasesResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{37}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListAliasesResponse) GetAliases() []*Alias {
@@ -4280,7 +4401,7 @@ var File_chancery_kms_v1_kms_proto protoreflect.FileDescriptor
 
 const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\n" +
-	"\x19chancery/kms/v1/kms.proto\x12\x0fchancery.kms.v1\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb3\x0f\n" +
+	"\x19chancery/kms/v1/kms.proto\x12\x0fchancery.kms.v1\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe4\x0f\n" +
 	"\x03Key\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x128\n" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x1a.chancery.kms.v1.AlgorithmR\talgorithm\x12;\n" +
@@ -4328,10 +4449,25 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x06budget\x18\" \x01(\v2\x17.chancery.kms.v1.BudgetR\x06budget\x12<\n" +
 	"\rshared_budget\x182 \x01(\v2\x17.chancery.kms.v1.BudgetR\fsharedBudget\x12-\n" +
 	"\x12protection_pending\x18# \x01(\bR\x11protectionPending\x12$\n" +
-	"\x0eaws_key_policy\x18( \x01(\tR\fawsKeyPolicy\x1a9\n" +
+	"\x0eaws_key_policy\x18( \x01(\tR\fawsKeyPolicy\x12/\n" +
+	"\x04kmip\x18) \x01(\v2\x1b.chancery.kms.v1.KmipObjectR\x04kmip\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Q\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xee\x01\n" +
+	"\n" +
+	"KmipObject\x12\x14\n" +
+	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1e\n" +
+	"\n" +
+	"identifier\x18\x02 \x01(\tR\n" +
+	"identifier\x12\x14\n" +
+	"\x05names\x18\x03 \x03(\tR\x05names\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\tR\x05state\x12\x1f\n" +
+	"\vlength_bits\x18\x05 \x01(\rR\n" +
+	"lengthBits\x12\x1e\n" +
+	"\n" +
+	"attributes\x18\x06 \x03(\fR\n" +
+	"attributes\x12=\n" +
+	"\finitial_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\vinitialTime\"Q\n" +
 	"\x06Budget\x12\x14\n" +
 	"\x05items\x18\x01 \x01(\x04R\x05items\x121\n" +
 	"\x06period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06period\"\xe4\x01\n" +
@@ -4617,7 +4753,7 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x06filter\x18\x04 \x01(\tR\x06filter\"o\n" +
 	"\x13ListAliasesResponse\x120\n" +
 	"\aaliases\x18\x01 \x03(\v2\x16.chancery.kms.v1.AliasR\aaliases\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken*\xa0\v\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken*\xd8\v\n" +
 	"\tAlgorithm\x12\x19\n" +
 	"\x15ALGORITHM_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ALGORITHM_AES_256_GCM\x10\x01\x12\x1f\n" +
@@ -4663,7 +4799,9 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x17ALGORITHM_RSA_SIGN_3072\x10(\x12\x1b\n" +
 	"\x17ALGORITHM_RSA_SIGN_4096\x10)\x12 \n" +
 	"\x1cALGORITHM_ECDSA_P521_SHA_512\x10*\x12&\n" +
-	"\"ALGORITHM_VAULT_XCHACHA20_POLY1305\x10+*\x87\x02\n" +
+	"\"ALGORITHM_VAULT_XCHACHA20_POLY1305\x10+\x12\x16\n" +
+	"\x12ALGORITHM_KMIP_AES\x10,\x12\x1e\n" +
+	"\x1aALGORITHM_KMIP_SECRET_DATA\x10-*\x99\x02\n" +
 	"\aPurpose\x12\x17\n" +
 	"\x13PURPOSE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17PURPOSE_ENCRYPT_DECRYPT\x10\x01\x12\x0f\n" +
@@ -4673,7 +4811,8 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x0ePURPOSE_IMPORT\x10\x05\x12(\n" +
 	"$PURPOSE_FORMAT_PRESERVING_ENCRYPTION\x10\x06\x12$\n" +
 	" PURPOSE_DETERMINISTIC_ENCRYPTION\x10\a\x12\x18\n" +
-	"\x14PURPOSE_TOKENIZATION\x10\b*[\n" +
+	"\x14PURPOSE_TOKENIZATION\x10\b\x12\x10\n" +
+	"\fPURPOSE_KMIP\x10\t*[\n" +
 	"\n" +
 	"Derivation\x12\x1a\n" +
 	"\x16DERIVATION_UNSPECIFIED\x10\x00\x12\x16\n" +
@@ -4754,7 +4893,7 @@ func file_chancery_kms_v1_kms_proto_rawDescGZIP() []byte {
 }
 
 var file_chancery_kms_v1_kms_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_chancery_kms_v1_kms_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_chancery_kms_v1_kms_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_chancery_kms_v1_kms_proto_goTypes = []any{
 	(Algorithm)(0),                    // 0: chancery.kms.v1.Algorithm
 	(Purpose)(0),                      // 1: chancery.kms.v1.Purpose
@@ -4766,173 +4905,176 @@ var file_chancery_kms_v1_kms_proto_goTypes = []any{
 	(RotationCause)(0),                // 7: chancery.kms.v1.RotationCause
 	(ErasureState)(0),                 // 8: chancery.kms.v1.ErasureState
 	(*Key)(nil),                       // 9: chancery.kms.v1.Key
-	(*Budget)(nil),                    // 10: chancery.kms.v1.Budget
-	(*MaskingSettings)(nil),           // 11: chancery.kms.v1.MaskingSettings
-	(*UsageLimits)(nil),               // 12: chancery.kms.v1.UsageLimits
-	(*Usage)(nil),                     // 13: chancery.kms.v1.Usage
-	(*RotationForecast)(nil),          // 14: chancery.kms.v1.RotationForecast
-	(*DestructionReceipt)(nil),        // 15: chancery.kms.v1.DestructionReceipt
-	(*NodeErasure)(nil),               // 16: chancery.kms.v1.NodeErasure
-	(*KeyVersion)(nil),                // 17: chancery.kms.v1.KeyVersion
-	(*VersionActivity)(nil),           // 18: chancery.kms.v1.VersionActivity
-	(*CreateKeyRequest)(nil),          // 19: chancery.kms.v1.CreateKeyRequest
-	(*WrappedKey)(nil),                // 20: chancery.kms.v1.WrappedKey
-	(*ImportKeyRequest)(nil),          // 21: chancery.kms.v1.ImportKeyRequest
-	(*ImportKeyVersionRequest)(nil),   // 22: chancery.kms.v1.ImportKeyVersionRequest
-	(*ExportKeyVersionRequest)(nil),   // 23: chancery.kms.v1.ExportKeyVersionRequest
-	(*ExportKeyVersionResponse)(nil),  // 24: chancery.kms.v1.ExportKeyVersionResponse
-	(*ListKeysRequest)(nil),           // 25: chancery.kms.v1.ListKeysRequest
-	(*ListKeysResponse)(nil),          // 26: chancery.kms.v1.ListKeysResponse
-	(*GetKeyRequest)(nil),             // 27: chancery.kms.v1.GetKeyRequest
-	(*ListKeyVersionsRequest)(nil),    // 28: chancery.kms.v1.ListKeyVersionsRequest
-	(*ListKeyVersionsResponse)(nil),   // 29: chancery.kms.v1.ListKeyVersionsResponse
-	(*UpdateKeyRequest)(nil),          // 30: chancery.kms.v1.UpdateKeyRequest
-	(*RotateKeyRequest)(nil),          // 31: chancery.kms.v1.RotateKeyRequest
-	(*ActivateKeyVersionRequest)(nil), // 32: chancery.kms.v1.ActivateKeyVersionRequest
-	(*RestoreKeyRequest)(nil),         // 33: chancery.kms.v1.RestoreKeyRequest
-	(*EnableKeyRequest)(nil),          // 34: chancery.kms.v1.EnableKeyRequest
-	(*DisableKeyRequest)(nil),         // 35: chancery.kms.v1.DisableKeyRequest
-	(*DestroyKeyRequest)(nil),         // 36: chancery.kms.v1.DestroyKeyRequest
-	(*GetPublicKeyRequest)(nil),       // 37: chancery.kms.v1.GetPublicKeyRequest
-	(*PublicKey)(nil),                 // 38: chancery.kms.v1.PublicKey
-	(*Alias)(nil),                     // 39: chancery.kms.v1.Alias
-	(*CreateAliasRequest)(nil),        // 40: chancery.kms.v1.CreateAliasRequest
-	(*UpdateAliasRequest)(nil),        // 41: chancery.kms.v1.UpdateAliasRequest
-	(*DeleteAliasRequest)(nil),        // 42: chancery.kms.v1.DeleteAliasRequest
-	(*DeleteAliasResponse)(nil),       // 43: chancery.kms.v1.DeleteAliasResponse
-	(*GetAliasRequest)(nil),           // 44: chancery.kms.v1.GetAliasRequest
-	(*ListAliasesRequest)(nil),        // 45: chancery.kms.v1.ListAliasesRequest
-	(*ListAliasesResponse)(nil),       // 46: chancery.kms.v1.ListAliasesResponse
-	nil,                               // 47: chancery.kms.v1.Key.LabelsEntry
-	nil,                               // 48: chancery.kms.v1.CreateKeyRequest.LabelsEntry
-	nil,                               // 49: chancery.kms.v1.UpdateKeyRequest.LabelsEntry
-	(*timestamppb.Timestamp)(nil),     // 50: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 51: google.protobuf.Duration
-	(*fieldmaskpb.FieldMask)(nil),     // 52: google.protobuf.FieldMask
+	(*KmipObject)(nil),                // 10: chancery.kms.v1.KmipObject
+	(*Budget)(nil),                    // 11: chancery.kms.v1.Budget
+	(*MaskingSettings)(nil),           // 12: chancery.kms.v1.MaskingSettings
+	(*UsageLimits)(nil),               // 13: chancery.kms.v1.UsageLimits
+	(*Usage)(nil),                     // 14: chancery.kms.v1.Usage
+	(*RotationForecast)(nil),          // 15: chancery.kms.v1.RotationForecast
+	(*DestructionReceipt)(nil),        // 16: chancery.kms.v1.DestructionReceipt
+	(*NodeErasure)(nil),               // 17: chancery.kms.v1.NodeErasure
+	(*KeyVersion)(nil),                // 18: chancery.kms.v1.KeyVersion
+	(*VersionActivity)(nil),           // 19: chancery.kms.v1.VersionActivity
+	(*CreateKeyRequest)(nil),          // 20: chancery.kms.v1.CreateKeyRequest
+	(*WrappedKey)(nil),                // 21: chancery.kms.v1.WrappedKey
+	(*ImportKeyRequest)(nil),          // 22: chancery.kms.v1.ImportKeyRequest
+	(*ImportKeyVersionRequest)(nil),   // 23: chancery.kms.v1.ImportKeyVersionRequest
+	(*ExportKeyVersionRequest)(nil),   // 24: chancery.kms.v1.ExportKeyVersionRequest
+	(*ExportKeyVersionResponse)(nil),  // 25: chancery.kms.v1.ExportKeyVersionResponse
+	(*ListKeysRequest)(nil),           // 26: chancery.kms.v1.ListKeysRequest
+	(*ListKeysResponse)(nil),          // 27: chancery.kms.v1.ListKeysResponse
+	(*GetKeyRequest)(nil),             // 28: chancery.kms.v1.GetKeyRequest
+	(*ListKeyVersionsRequest)(nil),    // 29: chancery.kms.v1.ListKeyVersionsRequest
+	(*ListKeyVersionsResponse)(nil),   // 30: chancery.kms.v1.ListKeyVersionsResponse
+	(*UpdateKeyRequest)(nil),          // 31: chancery.kms.v1.UpdateKeyRequest
+	(*RotateKeyRequest)(nil),          // 32: chancery.kms.v1.RotateKeyRequest
+	(*ActivateKeyVersionRequest)(nil), // 33: chancery.kms.v1.ActivateKeyVersionRequest
+	(*RestoreKeyRequest)(nil),         // 34: chancery.kms.v1.RestoreKeyRequest
+	(*EnableKeyRequest)(nil),          // 35: chancery.kms.v1.EnableKeyRequest
+	(*DisableKeyRequest)(nil),         // 36: chancery.kms.v1.DisableKeyRequest
+	(*DestroyKeyRequest)(nil),         // 37: chancery.kms.v1.DestroyKeyRequest
+	(*GetPublicKeyRequest)(nil),       // 38: chancery.kms.v1.GetPublicKeyRequest
+	(*PublicKey)(nil),                 // 39: chancery.kms.v1.PublicKey
+	(*Alias)(nil),                     // 40: chancery.kms.v1.Alias
+	(*CreateAliasRequest)(nil),        // 41: chancery.kms.v1.CreateAliasRequest
+	(*UpdateAliasRequest)(nil),        // 42: chancery.kms.v1.UpdateAliasRequest
+	(*DeleteAliasRequest)(nil),        // 43: chancery.kms.v1.DeleteAliasRequest
+	(*DeleteAliasResponse)(nil),       // 44: chancery.kms.v1.DeleteAliasResponse
+	(*GetAliasRequest)(nil),           // 45: chancery.kms.v1.GetAliasRequest
+	(*ListAliasesRequest)(nil),        // 46: chancery.kms.v1.ListAliasesRequest
+	(*ListAliasesResponse)(nil),       // 47: chancery.kms.v1.ListAliasesResponse
+	nil,                               // 48: chancery.kms.v1.Key.LabelsEntry
+	nil,                               // 49: chancery.kms.v1.CreateKeyRequest.LabelsEntry
+	nil,                               // 50: chancery.kms.v1.UpdateKeyRequest.LabelsEntry
+	(*timestamppb.Timestamp)(nil),     // 51: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 52: google.protobuf.Duration
+	(*fieldmaskpb.FieldMask)(nil),     // 53: google.protobuf.FieldMask
 }
 var file_chancery_kms_v1_kms_proto_depIdxs = []int32{
 	0,  // 0: chancery.kms.v1.Key.algorithm:type_name -> chancery.kms.v1.Algorithm
-	50, // 1: chancery.kms.v1.Key.create_time:type_name -> google.protobuf.Timestamp
-	51, // 2: chancery.kms.v1.Key.rotation_period:type_name -> google.protobuf.Duration
-	50, // 3: chancery.kms.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
-	50, // 4: chancery.kms.v1.Key.destroy_time:type_name -> google.protobuf.Timestamp
-	15, // 5: chancery.kms.v1.Key.receipts:type_name -> chancery.kms.v1.DestructionReceipt
+	51, // 1: chancery.kms.v1.Key.create_time:type_name -> google.protobuf.Timestamp
+	52, // 2: chancery.kms.v1.Key.rotation_period:type_name -> google.protobuf.Duration
+	51, // 3: chancery.kms.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
+	51, // 4: chancery.kms.v1.Key.destroy_time:type_name -> google.protobuf.Timestamp
+	16, // 5: chancery.kms.v1.Key.receipts:type_name -> chancery.kms.v1.DestructionReceipt
 	1,  // 6: chancery.kms.v1.Key.purpose:type_name -> chancery.kms.v1.Purpose
-	47, // 7: chancery.kms.v1.Key.labels:type_name -> chancery.kms.v1.Key.LabelsEntry
-	51, // 8: chancery.kms.v1.Key.waiting_period:type_name -> google.protobuf.Duration
-	50, // 9: chancery.kms.v1.Key.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
-	17, // 10: chancery.kms.v1.Key.destroy_scheduled_versions:type_name -> chancery.kms.v1.KeyVersion
-	51, // 11: chancery.kms.v1.Key.rotation_jitter:type_name -> google.protobuf.Duration
-	12, // 12: chancery.kms.v1.Key.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	12, // 13: chancery.kms.v1.Key.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	13, // 14: chancery.kms.v1.Key.usage:type_name -> chancery.kms.v1.Usage
-	14, // 15: chancery.kms.v1.Key.rotation_forecast:type_name -> chancery.kms.v1.RotationForecast
+	48, // 7: chancery.kms.v1.Key.labels:type_name -> chancery.kms.v1.Key.LabelsEntry
+	52, // 8: chancery.kms.v1.Key.waiting_period:type_name -> google.protobuf.Duration
+	51, // 9: chancery.kms.v1.Key.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
+	18, // 10: chancery.kms.v1.Key.destroy_scheduled_versions:type_name -> chancery.kms.v1.KeyVersion
+	52, // 11: chancery.kms.v1.Key.rotation_jitter:type_name -> google.protobuf.Duration
+	13, // 12: chancery.kms.v1.Key.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	13, // 13: chancery.kms.v1.Key.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	14, // 14: chancery.kms.v1.Key.usage:type_name -> chancery.kms.v1.Usage
+	15, // 15: chancery.kms.v1.Key.rotation_forecast:type_name -> chancery.kms.v1.RotationForecast
 	6,  // 16: chancery.kms.v1.Key.primary_state:type_name -> chancery.kms.v1.VersionState
-	11, // 17: chancery.kms.v1.Key.masking:type_name -> chancery.kms.v1.MaskingSettings
+	12, // 17: chancery.kms.v1.Key.masking:type_name -> chancery.kms.v1.MaskingSettings
 	2,  // 18: chancery.kms.v1.Key.derivation:type_name -> chancery.kms.v1.Derivation
-	10, // 19: chancery.kms.v1.Key.budget:type_name -> chancery.kms.v1.Budget
-	10, // 20: chancery.kms.v1.Key.shared_budget:type_name -> chancery.kms.v1.Budget
-	51, // 21: chancery.kms.v1.Budget.period:type_name -> google.protobuf.Duration
-	3,  // 22: chancery.kms.v1.MaskingSettings.template:type_name -> chancery.kms.v1.MaskingTemplate
-	50, // 23: chancery.kms.v1.Usage.start_time:type_name -> google.protobuf.Timestamp
-	50, // 24: chancery.kms.v1.RotationForecast.time:type_name -> google.protobuf.Timestamp
-	7,  // 25: chancery.kms.v1.RotationForecast.cause:type_name -> chancery.kms.v1.RotationCause
-	50, // 26: chancery.kms.v1.DestructionReceipt.destroy_time:type_name -> google.protobuf.Timestamp
-	50, // 27: chancery.kms.v1.DestructionReceipt.erase_due_time:type_name -> google.protobuf.Timestamp
-	16, // 28: chancery.kms.v1.DestructionReceipt.nodes:type_name -> chancery.kms.v1.NodeErasure
-	50, // 29: chancery.kms.v1.DestructionReceipt.backup_cutoff_time:type_name -> google.protobuf.Timestamp
-	8,  // 30: chancery.kms.v1.NodeErasure.state:type_name -> chancery.kms.v1.ErasureState
-	50, // 31: chancery.kms.v1.NodeErasure.erase_time:type_name -> google.protobuf.Timestamp
-	6,  // 32: chancery.kms.v1.KeyVersion.state:type_name -> chancery.kms.v1.VersionState
-	50, // 33: chancery.kms.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
-	7,  // 34: chancery.kms.v1.KeyVersion.cause:type_name -> chancery.kms.v1.RotationCause
-	50, // 35: chancery.kms.v1.KeyVersion.activate_time:type_name -> google.protobuf.Timestamp
-	50, // 36: chancery.kms.v1.KeyVersion.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
-	13, // 37: chancery.kms.v1.KeyVersion.usage:type_name -> chancery.kms.v1.Usage
-	18, // 38: chancery.kms.v1.KeyVersion.activity:type_name -> chancery.kms.v1.VersionActivity
-	4,  // 39: chancery.kms.v1.KeyVersion.origin:type_name -> chancery.kms.v1.Origin
-	50, // 40: chancery.kms.v1.VersionActivity.last_protect_time:type_name -> google.protobuf.Timestamp
-	50, // 41: chancery.kms.v1.VersionActivity.last_process_time:type_name -> google.protobuf.Timestamp
-	50, // 42: chancery.kms.v1.VersionActivity.idle_start_time:type_name -> google.protobuf.Timestamp
-	50, // 43: chancery.kms.v1.VersionActivity.idle_end_time:type_name -> google.protobuf.Timestamp
-	0,  // 44: chancery.kms.v1.CreateKeyRequest.algorithm:type_name -> chancery.kms.v1.Algorithm
-	51, // 45: chancery.kms.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	48, // 46: chancery.kms.v1.CreateKeyRequest.labels:type_name -> chancery.kms.v1.CreateKeyRequest.LabelsEntry
-	51, // 47: chancery.kms.v1.CreateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
-	51, // 48: chancery.kms.v1.CreateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
-	12, // 49: chancery.kms.v1.CreateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	12, // 50: chancery.kms.v1.CreateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	11, // 51: chancery.kms.v1.CreateKeyRequest.masking:type_name -> chancery.kms.v1.MaskingSettings
-	2,  // 52: chancery.kms.v1.CreateKeyRequest.derivation:type_name -> chancery.kms.v1.Derivation
-	10, // 53: chancery.kms.v1.CreateKeyRequest.budget:type_name -> chancery.kms.v1.Budget
-	10, // 54: chancery.kms.v1.CreateKeyRequest.shared_budget:type_name -> chancery.kms.v1.Budget
-	5,  // 55: chancery.kms.v1.WrappedKey.format:type_name -> chancery.kms.v1.KeyFormat
-	19, // 56: chancery.kms.v1.ImportKeyRequest.key:type_name -> chancery.kms.v1.CreateKeyRequest
-	20, // 57: chancery.kms.v1.ImportKeyRequest.material:type_name -> chancery.kms.v1.WrappedKey
-	20, // 58: chancery.kms.v1.ImportKeyVersionRequest.material:type_name -> chancery.kms.v1.WrappedKey
-	5,  // 59: chancery.kms.v1.ExportKeyVersionResponse.format:type_name -> chancery.kms.v1.KeyFormat
-	0,  // 60: chancery.kms.v1.ExportKeyVersionResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
-	9,  // 61: chancery.kms.v1.ListKeysResponse.keys:type_name -> chancery.kms.v1.Key
-	17, // 62: chancery.kms.v1.ListKeyVersionsResponse.versions:type_name -> chancery.kms.v1.KeyVersion
-	51, // 63: chancery.kms.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	52, // 64: chancery.kms.v1.UpdateKeyRequest.update_mask:type_name -> google.protobuf.FieldMask
-	49, // 65: chancery.kms.v1.UpdateKeyRequest.labels:type_name -> chancery.kms.v1.UpdateKeyRequest.LabelsEntry
-	51, // 66: chancery.kms.v1.UpdateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
-	51, // 67: chancery.kms.v1.UpdateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
-	12, // 68: chancery.kms.v1.UpdateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	12, // 69: chancery.kms.v1.UpdateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	10, // 70: chancery.kms.v1.UpdateKeyRequest.budget:type_name -> chancery.kms.v1.Budget
-	10, // 71: chancery.kms.v1.UpdateKeyRequest.shared_budget:type_name -> chancery.kms.v1.Budget
-	0,  // 72: chancery.kms.v1.PublicKey.algorithm:type_name -> chancery.kms.v1.Algorithm
-	6,  // 73: chancery.kms.v1.PublicKey.state:type_name -> chancery.kms.v1.VersionState
-	50, // 74: chancery.kms.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
-	50, // 75: chancery.kms.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
-	39, // 76: chancery.kms.v1.ListAliasesResponse.aliases:type_name -> chancery.kms.v1.Alias
-	19, // 77: chancery.kms.v1.KeyService.CreateKey:input_type -> chancery.kms.v1.CreateKeyRequest
-	25, // 78: chancery.kms.v1.KeyService.ListKeys:input_type -> chancery.kms.v1.ListKeysRequest
-	27, // 79: chancery.kms.v1.KeyService.GetKey:input_type -> chancery.kms.v1.GetKeyRequest
-	28, // 80: chancery.kms.v1.KeyService.ListKeyVersions:input_type -> chancery.kms.v1.ListKeyVersionsRequest
-	30, // 81: chancery.kms.v1.KeyService.UpdateKey:input_type -> chancery.kms.v1.UpdateKeyRequest
-	31, // 82: chancery.kms.v1.KeyService.RotateKey:input_type -> chancery.kms.v1.RotateKeyRequest
-	34, // 83: chancery.kms.v1.KeyService.EnableKey:input_type -> chancery.kms.v1.EnableKeyRequest
-	35, // 84: chancery.kms.v1.KeyService.DisableKey:input_type -> chancery.kms.v1.DisableKeyRequest
-	36, // 85: chancery.kms.v1.KeyService.DestroyKey:input_type -> chancery.kms.v1.DestroyKeyRequest
-	37, // 86: chancery.kms.v1.KeyService.GetPublicKey:input_type -> chancery.kms.v1.GetPublicKeyRequest
-	40, // 87: chancery.kms.v1.KeyService.CreateAlias:input_type -> chancery.kms.v1.CreateAliasRequest
-	41, // 88: chancery.kms.v1.KeyService.UpdateAlias:input_type -> chancery.kms.v1.UpdateAliasRequest
-	42, // 89: chancery.kms.v1.KeyService.DeleteAlias:input_type -> chancery.kms.v1.DeleteAliasRequest
-	44, // 90: chancery.kms.v1.KeyService.GetAlias:input_type -> chancery.kms.v1.GetAliasRequest
-	45, // 91: chancery.kms.v1.KeyService.ListAliases:input_type -> chancery.kms.v1.ListAliasesRequest
-	32, // 92: chancery.kms.v1.KeyService.ActivateKeyVersion:input_type -> chancery.kms.v1.ActivateKeyVersionRequest
-	33, // 93: chancery.kms.v1.KeyService.RestoreKey:input_type -> chancery.kms.v1.RestoreKeyRequest
-	21, // 94: chancery.kms.v1.KeyService.ImportKey:input_type -> chancery.kms.v1.ImportKeyRequest
-	22, // 95: chancery.kms.v1.KeyService.ImportKeyVersion:input_type -> chancery.kms.v1.ImportKeyVersionRequest
-	23, // 96: chancery.kms.v1.KeyService.ExportKeyVersion:input_type -> chancery.kms.v1.ExportKeyVersionRequest
-	9,  // 97: chancery.kms.v1.KeyService.CreateKey:output_type -> chancery.kms.v1.Key
-	26, // 98: chancery.kms.v1.KeyService.ListKeys:output_type -> chancery.kms.v1.ListKeysResponse
-	9,  // 99: chancery.kms.v1.KeyService.GetKey:output_type -> chancery.kms.v1.Key
-	29, // 100: chancery.kms.v1.KeyService.ListKeyVersions:output_type -> chancery.kms.v1.ListKeyVersionsResponse
-	9,  // 101: chancery.kms.v1.KeyService.UpdateKey:output_type -> chancery.kms.v1.Key
-	9,  // 102: chancery.kms.v1.KeyService.RotateKey:output_type -> chancery.kms.v1.Key
-	9,  // 103: chancery.kms.v1.KeyService.EnableKey:output_type -> chancery.kms.v1.Key
-	9,  // 104: chancery.kms.v1.KeyService.DisableKey:output_type -> chancery.kms.v1.Key
-	9,  // 105: chancery.kms.v1.KeyService.DestroyKey:output_type -> chancery.kms.v1.Key
-	38, // 106: chancery.kms.v1.KeyService.GetPublicKey:output_type -> chancery.kms.v1.PublicKey
-	39, // 107: chancery.kms.v1.KeyService.CreateAlias:output_type -> chancery.kms.v1.Alias
-	39, // 108: chancery.kms.v1.KeyService.UpdateAlias:output_type -> chancery.kms.v1.Alias
-	43, // 109: chancery.kms.v1.KeyService.DeleteAlias:output_type -> chancery.kms.v1.DeleteAliasResponse
-	39, // 110: chancery.kms.v1.KeyService.GetAlias:output_type -> chancery.kms.v1.Alias
-	46, // 111: chancery.kms.v1.KeyService.ListAliases:output_type -> chancery.kms.v1.ListAliasesResponse
-	9,  // 112: chancery.kms.v1.KeyService.ActivateKeyVersion:output_type -> chancery.kms.v1.Key
-	9,  // 113: chancery.kms.v1.KeyService.RestoreKey:output_type -> chancery.kms.v1.Key
-	9,  // 114: chancery.kms.v1.KeyService.ImportKey:output_type -> chancery.kms.v1.Key
-	9,  // 115: chancery.kms.v1.KeyService.ImportKeyVersion:output_type -> chancery.kms.v1.Key
-	24, // 116: chancery.kms.v1.KeyService.ExportKeyVersion:output_type -> chancery.kms.v1.ExportKeyVersionResponse
-	97, // [97:117] is the sub-list for method output_type
-	77, // [77:97] is the sub-list for method input_type
-	77, // [77:77] is the sub-list for extension type_name
-	77, // [77:77] is the sub-list for extension extendee
-	0,  // [0:77] is the sub-list for field type_name
+	11, // 19: chancery.kms.v1.Key.budget:type_name -> chancery.kms.v1.Budget
+	11, // 20: chancery.kms.v1.Key.shared_budget:type_name -> chancery.kms.v1.Budget
+	10, // 21: chancery.kms.v1.Key.kmip:type_name -> chancery.kms.v1.KmipObject
+	51, // 22: chancery.kms.v1.KmipObject.initial_time:type_name -> google.protobuf.Timestamp
+	52, // 23: chancery.kms.v1.Budget.period:type_name -> google.protobuf.Duration
+	3,  // 24: chancery.kms.v1.MaskingSettings.template:type_name -> chancery.kms.v1.MaskingTemplate
+	51, // 25: chancery.kms.v1.Usage.start_time:type_name -> google.protobuf.Timestamp
+	51, // 26: chancery.kms.v1.RotationForecast.time:type_name -> google.protobuf.Timestamp
+	7,  // 27: chancery.kms.v1.RotationForecast.cause:type_name -> chancery.kms.v1.RotationCause
+	51, // 28: chancery.kms.v1.DestructionReceipt.destroy_time:type_name -> google.protobuf.Timestamp
+	51, // 29: chancery.kms.v1.DestructionReceipt.erase_due_time:type_name -> google.protobuf.Timestamp
+	17, // 30: chancery.kms.v1.DestructionReceipt.nodes:type_name -> chancery.kms.v1.NodeErasure
+	51, // 31: chancery.kms.v1.DestructionReceipt.backup_cutoff_time:type_name -> google.protobuf.Timestamp
+	8,  // 32: chancery.kms.v1.NodeErasure.state:type_name -> chancery.kms.v1.ErasureState
+	51, // 33: chancery.kms.v1.NodeErasure.erase_time:type_name -> google.protobuf.Timestamp
+	6,  // 34: chancery.kms.v1.KeyVersion.state:type_name -> chancery.kms.v1.VersionState
+	51, // 35: chancery.kms.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
+	7,  // 36: chancery.kms.v1.KeyVersion.cause:type_name -> chancery.kms.v1.RotationCause
+	51, // 37: chancery.kms.v1.KeyVersion.activate_time:type_name -> google.protobuf.Timestamp
+	51, // 38: chancery.kms.v1.KeyVersion.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
+	14, // 39: chancery.kms.v1.KeyVersion.usage:type_name -> chancery.kms.v1.Usage
+	19, // 40: chancery.kms.v1.KeyVersion.activity:type_name -> chancery.kms.v1.VersionActivity
+	4,  // 41: chancery.kms.v1.KeyVersion.origin:type_name -> chancery.kms.v1.Origin
+	51, // 42: chancery.kms.v1.VersionActivity.last_protect_time:type_name -> google.protobuf.Timestamp
+	51, // 43: chancery.kms.v1.VersionActivity.last_process_time:type_name -> google.protobuf.Timestamp
+	51, // 44: chancery.kms.v1.VersionActivity.idle_start_time:type_name -> google.protobuf.Timestamp
+	51, // 45: chancery.kms.v1.VersionActivity.idle_end_time:type_name -> google.protobuf.Timestamp
+	0,  // 46: chancery.kms.v1.CreateKeyRequest.algorithm:type_name -> chancery.kms.v1.Algorithm
+	52, // 47: chancery.kms.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	49, // 48: chancery.kms.v1.CreateKeyRequest.labels:type_name -> chancery.kms.v1.CreateKeyRequest.LabelsEntry
+	52, // 49: chancery.kms.v1.CreateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
+	52, // 50: chancery.kms.v1.CreateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
+	13, // 51: chancery.kms.v1.CreateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	13, // 52: chancery.kms.v1.CreateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	12, // 53: chancery.kms.v1.CreateKeyRequest.masking:type_name -> chancery.kms.v1.MaskingSettings
+	2,  // 54: chancery.kms.v1.CreateKeyRequest.derivation:type_name -> chancery.kms.v1.Derivation
+	11, // 55: chancery.kms.v1.CreateKeyRequest.budget:type_name -> chancery.kms.v1.Budget
+	11, // 56: chancery.kms.v1.CreateKeyRequest.shared_budget:type_name -> chancery.kms.v1.Budget
+	5,  // 57: chancery.kms.v1.WrappedKey.format:type_name -> chancery.kms.v1.KeyFormat
+	20, // 58: chancery.kms.v1.ImportKeyRequest.key:type_name -> chancery.kms.v1.CreateKeyRequest
+	21, // 59: chancery.kms.v1.ImportKeyRequest.material:type_name -> chancery.kms.v1.WrappedKey
+	21, // 60: chancery.kms.v1.ImportKeyVersionRequest.material:type_name -> chancery.kms.v1.WrappedKey
+	5,  // 61: chancery.kms.v1.ExportKeyVersionResponse.format:type_name -> chancery.kms.v1.KeyFormat
+	0,  // 62: chancery.kms.v1.ExportKeyVersionResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
+	9,  // 63: chancery.kms.v1.ListKeysResponse.keys:type_name -> chancery.kms.v1.Key
+	18, // 64: chancery.kms.v1.ListKeyVersionsResponse.versions:type_name -> chancery.kms.v1.KeyVersion
+	52, // 65: chancery.kms.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	53, // 66: chancery.kms.v1.UpdateKeyRequest.update_mask:type_name -> google.protobuf.FieldMask
+	50, // 67: chancery.kms.v1.UpdateKeyRequest.labels:type_name -> chancery.kms.v1.UpdateKeyRequest.LabelsEntry
+	52, // 68: chancery.kms.v1.UpdateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
+	52, // 69: chancery.kms.v1.UpdateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
+	13, // 70: chancery.kms.v1.UpdateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	13, // 71: chancery.kms.v1.UpdateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	11, // 72: chancery.kms.v1.UpdateKeyRequest.budget:type_name -> chancery.kms.v1.Budget
+	11, // 73: chancery.kms.v1.UpdateKeyRequest.shared_budget:type_name -> chancery.kms.v1.Budget
+	0,  // 74: chancery.kms.v1.PublicKey.algorithm:type_name -> chancery.kms.v1.Algorithm
+	6,  // 75: chancery.kms.v1.PublicKey.state:type_name -> chancery.kms.v1.VersionState
+	51, // 76: chancery.kms.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	51, // 77: chancery.kms.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
+	40, // 78: chancery.kms.v1.ListAliasesResponse.aliases:type_name -> chancery.kms.v1.Alias
+	20, // 79: chancery.kms.v1.KeyService.CreateKey:input_type -> chancery.kms.v1.CreateKeyRequest
+	26, // 80: chancery.kms.v1.KeyService.ListKeys:input_type -> chancery.kms.v1.ListKeysRequest
+	28, // 81: chancery.kms.v1.KeyService.GetKey:input_type -> chancery.kms.v1.GetKeyRequest
+	29, // 82: chancery.kms.v1.KeyService.ListKeyVersions:input_type -> chancery.kms.v1.ListKeyVersionsRequest
+	31, // 83: chancery.kms.v1.KeyService.UpdateKey:input_type -> chancery.kms.v1.UpdateKeyRequest
+	32, // 84: chancery.kms.v1.KeyService.RotateKey:input_type -> chancery.kms.v1.RotateKeyRequest
+	35, // 85: chancery.kms.v1.KeyService.EnableKey:input_type -> chancery.kms.v1.EnableKeyRequest
+	36, // 86: chancery.kms.v1.KeyService.DisableKey:input_type -> chancery.kms.v1.DisableKeyRequest
+	37, // 87: chancery.kms.v1.KeyService.DestroyKey:input_type -> chancery.kms.v1.DestroyKeyRequest
+	38, // 88: chancery.kms.v1.KeyService.GetPublicKey:input_type -> chancery.kms.v1.GetPublicKeyRequest
+	41, // 89: chancery.kms.v1.KeyService.CreateAlias:input_type -> chancery.kms.v1.CreateAliasRequest
+	42, // 90: chancery.kms.v1.KeyService.UpdateAlias:input_type -> chancery.kms.v1.UpdateAliasRequest
+	43, // 91: chancery.kms.v1.KeyService.DeleteAlias:input_type -> chancery.kms.v1.DeleteAliasRequest
+	45, // 92: chancery.kms.v1.KeyService.GetAlias:input_type -> chancery.kms.v1.GetAliasRequest
+	46, // 93: chancery.kms.v1.KeyService.ListAliases:input_type -> chancery.kms.v1.ListAliasesRequest
+	33, // 94: chancery.kms.v1.KeyService.ActivateKeyVersion:input_type -> chancery.kms.v1.ActivateKeyVersionRequest
+	34, // 95: chancery.kms.v1.KeyService.RestoreKey:input_type -> chancery.kms.v1.RestoreKeyRequest
+	22, // 96: chancery.kms.v1.KeyService.ImportKey:input_type -> chancery.kms.v1.ImportKeyRequest
+	23, // 97: chancery.kms.v1.KeyService.ImportKeyVersion:input_type -> chancery.kms.v1.ImportKeyVersionRequest
+	24, // 98: chancery.kms.v1.KeyService.ExportKeyVersion:input_type -> chancery.kms.v1.ExportKeyVersionRequest
+	9,  // 99: chancery.kms.v1.KeyService.CreateKey:output_type -> chancery.kms.v1.Key
+	27, // 100: chancery.kms.v1.KeyService.ListKeys:output_type -> chancery.kms.v1.ListKeysResponse
+	9,  // 101: chancery.kms.v1.KeyService.GetKey:output_type -> chancery.kms.v1.Key
+	30, // 102: chancery.kms.v1.KeyService.ListKeyVersions:output_type -> chancery.kms.v1.ListKeyVersionsResponse
+	9,  // 103: chancery.kms.v1.KeyService.UpdateKey:output_type -> chancery.kms.v1.Key
+	9,  // 104: chancery.kms.v1.KeyService.RotateKey:output_type -> chancery.kms.v1.Key
+	9,  // 105: chancery.kms.v1.KeyService.EnableKey:output_type -> chancery.kms.v1.Key
+	9,  // 106: chancery.kms.v1.KeyService.DisableKey:output_type -> chancery.kms.v1.Key
+	9,  // 107: chancery.kms.v1.KeyService.DestroyKey:output_type -> chancery.kms.v1.Key
+	39, // 108: chancery.kms.v1.KeyService.GetPublicKey:output_type -> chancery.kms.v1.PublicKey
+	40, // 109: chancery.kms.v1.KeyService.CreateAlias:output_type -> chancery.kms.v1.Alias
+	40, // 110: chancery.kms.v1.KeyService.UpdateAlias:output_type -> chancery.kms.v1.Alias
+	44, // 111: chancery.kms.v1.KeyService.DeleteAlias:output_type -> chancery.kms.v1.DeleteAliasResponse
+	40, // 112: chancery.kms.v1.KeyService.GetAlias:output_type -> chancery.kms.v1.Alias
+	47, // 113: chancery.kms.v1.KeyService.ListAliases:output_type -> chancery.kms.v1.ListAliasesResponse
+	9,  // 114: chancery.kms.v1.KeyService.ActivateKeyVersion:output_type -> chancery.kms.v1.Key
+	9,  // 115: chancery.kms.v1.KeyService.RestoreKey:output_type -> chancery.kms.v1.Key
+	9,  // 116: chancery.kms.v1.KeyService.ImportKey:output_type -> chancery.kms.v1.Key
+	9,  // 117: chancery.kms.v1.KeyService.ImportKeyVersion:output_type -> chancery.kms.v1.Key
+	25, // 118: chancery.kms.v1.KeyService.ExportKeyVersion:output_type -> chancery.kms.v1.ExportKeyVersionResponse
+	99, // [99:119] is the sub-list for method output_type
+	79, // [79:99] is the sub-list for method input_type
+	79, // [79:79] is the sub-list for extension type_name
+	79, // [79:79] is the sub-list for extension extendee
+	0,  // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_chancery_kms_v1_kms_proto_init() }
@@ -4940,14 +5082,14 @@ func file_chancery_kms_v1_kms_proto_init() {
 	if File_chancery_kms_v1_kms_proto != nil {
 		return
 	}
-	file_chancery_kms_v1_kms_proto_msgTypes[2].OneofWrappers = []any{}
+	file_chancery_kms_v1_kms_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chancery_kms_v1_kms_proto_rawDesc), len(file_chancery_kms_v1_kms_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   41,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -56,13 +56,16 @@ pub(crate) async fn fetch_from_any(
 ) -> Result<FetchOutcome, Error> {
     let (mut failures, mut sealed_count, mut any_reachable, mut trust_error) = (Vec::new(), 0, false, None);
     let mut refusal = None;
+    // The request needs no credential, and with a key in ssh-agent each connection could ask its user for a touch.
+    let anonymous = config.credentials.is_in_ssh_agent().then(Credentials::anonymous);
+    let credentials = anonymous.as_ref().unwrap_or(&config.credentials);
     let attempts = config.endpoints.iter().map(|address| async move {
-        let fetched = fetch(address, &config.credentials, config.cluster_key_hash, last_known, attempt_timeout).await;
+        let fetched = fetch(address, credentials, config.cluster_key_hash, last_known, attempt_timeout).await;
         (address, Duration::ZERO, fetched)
     });
     let attempts: Vec<_> = attempts.collect();
     // A refresh is not hedged: it starts with a node that is known to respond, and a whole fleet may refresh at once.
-    let policy = (last_known.is_none() && !config.credentials.is_in_ssh_agent()).then(HedgePolicy::for_reads);
+    let policy = last_known.is_none().then(HedgePolicy::for_reads);
     let mut hedged = HedgedAttempts::new(attempts.into_iter(), policy.as_ref());
     while let Some((address, fetched)) = hedged.next().await {
         let (kind, message) = match fetched {

@@ -37,6 +37,8 @@ pub struct Facts {
     pub login_providers: Vec<LoginProvider>,
     /// The audit logs.
     pub logs: Vec<Log>,
+    /// Whether calls are answered before their audit records are synced.
+    pub defers_audit_sync: bool,
     /// Whether the audit logs record a backup within [`BACKUP_AGE_MAX`].
     pub recent_backup: Search,
     /// The unexpired registration entries.
@@ -123,6 +125,8 @@ pub enum KeyKind {
     Encryption,
     /// A masking key. It never rotates by itself, because that would break joins.
     Masking,
+    /// A KMIP object. Its client reads it, and only that client can replace it.
+    Kmip,
     /// A signing, MAC, asymmetric decryption or import key.
     Other,
 }
@@ -206,7 +210,7 @@ pub struct Log {
     pub integrity: Integrity,
     /// The time of the oldest record that is not in the archive, if any.
     pub oldest_unarchived: Option<Time>,
-    /// If records were lost: their number, and a time that none of them is newer than.
+    /// If records were or may have been lost: their known number, and a time that none of them is newer than.
     pub lost: Option<(u64, Time)>,
 }
 

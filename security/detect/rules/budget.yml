@@ -8,7 +8,7 @@ logsource:
   product: chancery
 detection:
   low:
-    api.service.name: [CryptoService, MaskingService, SubjectService]
+    api.service.name: [CryptoService, KmipService, MaskingService, SubjectService]
     outcome: allow
     unmapped.detail.budget_left|exists: true
   condition: low

@@ -118,6 +118,12 @@ detection:
     status_code: NOT_FOUND
     method|startswith: Get
     unmapped.detail.policy|exists: true
+  # A KMIP client's data can name objects that are gone. Another client's object has a `denied_action`.
+  filter_missing_object:
+    api.service.name: KmipService
+    status_code: NOT_FOUND
+    unmapped.detail.policy|exists: true
+    unmapped.detail.denied_action|exists: false
   # Only a change that was authorized reaches the cluster's log.
   filter_authorized_change:
     metadata.log_name: cluster

@@ -36,6 +36,21 @@ detection:
 level: high
 chancery.summary: '{subject} called {method} on the sensitive key {target}, which it reached through an alias.'
 ---
+# A tenant can mark its own key and have a shared service use it, which must not stop that service for everyone.
+title: New user of a sensitive key
+id: 4c2e9a71-5d38-4b0f-a6c4-8e1f7b3d2a05
+description: A sensitive key gets a new user, which is a workload of another namespace.
+status: stable
+tags: [attack.collection, attack.t1530]
+logsource:
+  product: chancery
+detection:
+  use:
+    first_use: sensitive_foreign
+  condition: use
+level: high
+chancery.summary: '{subject} called {method} on the sensitive key {target}, which belongs to another namespace.'
+---
 title: Sensitive key is changed
 id: 4c2e9a71-5d38-4b0f-a6c4-8e1f7b3d2a02
 description: A sensitive key is exported, locked, redirected or unmarked.
@@ -48,13 +63,21 @@ detection:
     key_usage|exists: true
   act_other:
     key_usage: sensitive
-    api.operation|neq: [KeyService.CreateKey, KeyService.ImportKey, KeyService.UpdateKey]
+    api.operation|neq:
+      - KeyService.CreateKey
+      - KeyService.ImportKey
+      - KeyService.UpdateKey
+      - KmipService.CreateKmipObject
+      - KmipService.ImportKmipObject
+      - KmipService.UpdateKmipObject
   act_unmark:
     unmapped.detail.label_removed: sensitive
   update:
     key_usage: sensitive
-    api.operation: KeyService.UpdateKey
+    api.operation: [KeyService.UpdateKey, KmipService.UpdateKmipObject]
   setting:
+    - unmapped.detail.old_names|exists: true
+    - unmapped.detail.new_state: [deactivated, compromised]
     - unmapped.detail.new_min_version|gt: 1
     - unmapped.detail.new_usage_limit_uses|exists: true
     - unmapped.detail.new_usage_limit_bytes|exists: true

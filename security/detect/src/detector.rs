@@ -93,6 +93,15 @@ impl Detector {
         self.baselines.counts(&self.config)
     }
 
+    /// Returns a warning for each full table, which says what did not fit recently and which checks that affects.
+    #[must_use]
+    pub fn capacity_warnings(&self) -> Vec<String> {
+        let uncovered = self.baselines.uncovered().into_iter().chain([self.rules.uncovered()]);
+        let describe =
+            |(count, rows, checks)| format!("not covered by {checks}, because a table is full: about {count} {rows}");
+        uncovered.filter(|(count, ..)| *count > 0).map(describe).collect()
+    }
+
     /// Returns how many items are usually taken from a key, such as `namespaces/pay/keys/cards`. Returns `None` if
     /// none has been.
     #[must_use]
@@ -197,8 +206,31 @@ fn read_part<T: DeserializeOwned + Default>(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
-    use crate::testing::{WEB, at};
+    use crate::testing::{WEB, at, record};
+
+    #[test]
+    fn full_table_is_a_warning_until_everything_fits_again() {
+        let mut detector = Detector::default();
+        detector.configure(Config::default());
+        let mut issue = |seconds: u64, profiles: std::ops::Range<u64>| {
+            for profile in profiles {
+                let details = json!({"serial": "01", "certificate_profile": profile.to_string(), "names": "a"});
+                let event = record(seconds, WEB, "PkiService.CreateCertificate", "namespaces/pay", "", details);
+                detector.observe(&event, &mut Vec::new());
+            }
+            detector.capacity_warnings()
+        };
+        assert_eq!(issue(0, 0..1_000), [""; 0]);
+        issue(0, 1_000..1_002);
+        let expected =
+            "not covered by `unusual-names`, because a table is full: about 2 certificate profiles and names";
+        assert_eq!(issue(0, 1_000..1_002), [expected]);
+        assert_eq!(issue(3_600, 0..1), [expected]);
+        assert_eq!(issue(7_200, 0..1), [""; 0]);
+    }
 
     #[test]
     fn damaged_part_does_not_lose_the_others() {

@@ -10,7 +10,7 @@ pub(crate) fn hash(names: &[&str]) -> u64 {
     for name in names {
         hasher.write(name.as_bytes());
         // This byte does not occur in UTF-8.
-        hasher.write(&[0xff]);
+        hasher.write_u8(0xff);
     }
     hasher.finish()
 }

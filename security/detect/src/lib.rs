@@ -22,6 +22,7 @@ mod stored_alert;
 mod tenant;
 #[cfg(test)]
 mod testing;
+mod text;
 
 pub use baselines::UsualDecryptions;
 pub use config::Config;

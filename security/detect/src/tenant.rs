@@ -2,34 +2,34 @@
 
 use types::PathPrefixes;
 
+use crate::text::{first_segment, split_once};
+
 /// Returns the party that can create identities like this one: a trust domain and a namespace, `users` and an identity
 /// provider, or only a kind of principal, such as `operators`.
 pub(crate) fn of_subject<'a>(subject: &'a str, prefixes: &'a PathPrefixes) -> [&'a str; 2] {
-    let mut parts = subject.split('/');
-    match [parts.next(), parts.next(), parts.next()] {
-        [Some("spiffe:"), _, Some(domain)] => [domain, of_workload(subject, prefixes).unwrap_or_default()],
-        [Some("users"), Some(provider), _] => ["users/", provider],
+    if let Some(id) = subject.strip_prefix("spiffe://") {
+        return [first_segment(id), of_workload(subject, prefixes).unwrap_or_default()];
+    }
+    match split_once(subject, b'/') {
+        Some(("users", name)) => ["users/", first_segment(name)],
         // The subject of a correlation can be a group, such as `target=nodes/2`, whose text a caller chooses.
-        [Some(kind), Some(_), _] if !kind.contains('=') => [kind, ""],
+        Some((kind, _)) if !kind.contains('=') => [kind, ""],
         _ => ["", ""],
     }
 }
 
 /// Returns the namespace in a resource name.
 pub(crate) fn of_resource(resource: &str) -> Option<&str> {
-    resource.strip_prefix("namespaces/")?.split('/').next()
+    resource.strip_prefix("namespaces/").map(first_segment)
 }
 
 /// Returns the namespace that owns a SPIFFE ID, in whichever trust domain. For an ID without an owner, returns the
 /// first segment of its path, such as `/billing`.
 pub(crate) fn of_workload<'a>(id: &'a str, prefixes: &'a PathPrefixes) -> Option<&'a str> {
     let rest = id.strip_prefix("spiffe://")?;
-    let path = rest.get(rest.find('/')?..)?;
-    if let Some(rest) = path.strip_prefix("/ns/") {
-        return rest.split('/').next();
-    }
-    let first_segment = || path.get(..path.match_indices('/').nth(1).map_or(path.len(), |(end, _)| end));
-    prefixes.assignee(path).map(types::NamespaceName::as_str).or_else(first_segment)
+    let path = rest.get(first_segment(rest).len()..)?;
+    let owner = path.strip_prefix("/ns/").map(first_segment).or_else(|| Some(prefixes.assignee(path)?.as_str()));
+    owner.or_else(|| path.get(..=first_segment(path.get(1..)?).len()))
 }
 
 #[cfg(test)]

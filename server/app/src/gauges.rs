@@ -73,6 +73,7 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
     metrics.applied.set(to_i64(status.applied.unwrap_or(0)));
     metrics.lease.set(i64::from(unsealed.lease.check(ClockReading::now()).is_ok()));
     metrics.audit_records.set(to_i64(unsealed.audit_head().size));
+    metrics.audit_sync_deferred.set(i64::from(state.defers_audit_sync()));
     let comparisons = state.hash_comparisons();
     let matching = comparisons.values().filter(|result| **result == state::Comparison::Equal).count();
     metrics.state_hash_matching.set(to_i64(matching as u64));
@@ -103,7 +104,11 @@ fn state_expiries(state: &State, node: NodeId, now: Time) -> impl Iterator<Item 
     let items = state.expiries(now).into_iter().map(|item| {
         let has_name = !matches!(
             item.kind,
-            ExpiryKind::Operator | ExpiryKind::Agent | ExpiryKind::SecretId | ExpiryKind::FixedToken
+            ExpiryKind::Operator
+                | ExpiryKind::Agent
+                | ExpiryKind::SecretId
+                | ExpiryKind::FixedToken
+                | ExpiryKind::KmipCertificate
         );
         Expiry { kind: item.kind.as_str(), name: if has_name { item.name } else { String::new() }, at: item.at }
     });

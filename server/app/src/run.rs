@@ -118,6 +118,7 @@ async fn run_node(
     let pki = config.pki_listen.map(|address| frontend::bind("pki", address)).transpose()?;
     let vault = config.vault_listen.map(|address| frontend::bind("vault", address)).transpose()?;
     let aws = config.aws_listen.map(|address| frontend::bind("aws", address)).transpose()?;
+    let kmip = config.kmip_listen.map(|address| frontend::bind("kmip", address)).transpose()?;
     // Login links need the real port if it was chosen automatically.
     config.console.listen = console.as_ref().map(TcpListener::local_addr).transpose()?;
     let api_address = advertised_address("api", config.api.advertise.as_ref(), &api)?;
@@ -132,6 +133,7 @@ async fn run_node(
         "pki": pki.as_ref().map(TcpListener::local_addr).transpose()?,
         "vault": vault.as_ref().map(TcpListener::local_addr).transpose()?,
         "aws": aws.as_ref().map(TcpListener::local_addr).transpose()?,
+        "kmip": kmip.as_ref().map(TcpListener::local_addr).transpose()?,
     });
     data_dir.write_json(ADDRESSES_FILE, &addresses)?;
     let phase = membership.map_or(Phase::Empty, |membership| initial_phase(&data_dir, membership));
@@ -157,7 +159,7 @@ async fn run_node(
     tests::inject_failure(&node);
     tokio::spawn(node.supervisor.supervise("reload", forward_hangups(hangups, Arc::clone(&node))));
     node.spawn_finite("trace export", crate::trace_export::run(Arc::clone(&node)));
-    let serving = serve(Arc::clone(&node), ApiListeners { api, vault, aws }, health, web, console, pki);
+    let serving = serve(Arc::clone(&node), ApiListeners { api, vault, aws, kmip }, health, web, console, pki);
     let served = tokio::select! {
         served = serving => served,
         Err(refusal) = start(&node, join_token) => Err(refusal.into()),

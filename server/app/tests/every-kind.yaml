@@ -12,7 +12,7 @@
       condition: call
     level: low
 - {kind: IndicatorList, name: bad, indicators: [203.0.113.9/32, 198.51.100.7/24]}
-- {kind: SecuritySettings, max_contained: 0, disabled_rules: [random], enforced_rules: []}
+- {kind: SecuritySettings, max_contained: 0, disabled_rules: [random], deferred_audit_sync: true, enforced_rules: []}
 - {kind: IdentityProvider, name: corp, url: "https://a.example", jwks: '$JWKS', client_id: cli, username_claim: email}
 - {kind: Policy, namespace: pay, name: one, text: 'forbid (principal, action == Action::"Sign", resource);'}
 - kind: Attestor

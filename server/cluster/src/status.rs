@@ -77,7 +77,8 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
 
 /// Builds this node's report: its clock, audit log head, API address and supported features.
 pub(crate) fn build_node_report(node: &Node, unsealed: &UnsealedNode) -> (NodeReport, ClockSample) {
-    // Read the clock first, so that the audit log head covers every request served up to that time.
+    // Read the clock first, so that the audit log head covers every request served up to that time, except
+    // those whose sync is deferred. A caller that needs those too calls `sync_audit` first.
     let ((sample, steady), head) = (unsealed.clocks_to_report(), unsealed.audit_head());
     let report = NodeReport {
         node: unsealed.node,

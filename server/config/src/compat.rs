@@ -1,4 +1,4 @@
-//! The `[vault]` and `[aws]` settings: the listeners of the Vault-compatible API and the AWS KMS API.
+//! The `[vault]`, `[aws]` and `[kmip]` settings: the listeners of the compatible APIs.
 
 use std::net::SocketAddr;
 

@@ -115,6 +115,8 @@ pub struct Settings {
     pub vault: CompatSettings,
     /// The AWS KMS API.
     pub aws: CompatSettings,
+    /// The KMIP port.
+    pub kmip: CompatSettings,
     /// The seal that protects the root key on this node's disk.
     pub seal: SealSettings,
     /// The audit log.
@@ -244,6 +246,8 @@ pub struct Config {
     pub vault_listen: Option<SocketAddr>,
     /// The address of the AWS KMS API, if it is enabled.
     pub aws_listen: Option<SocketAddr>,
+    /// The address of the KMIP port, if it is enabled.
+    pub kmip_listen: Option<SocketAddr>,
     /// The seal type for a node that has no seal yet. There is no default: `init` or the joined cluster decides.
     pub seal: Option<SealKind>,
     /// File from which the passphrase seal reads its passphrase at startup.
@@ -569,6 +573,7 @@ impl Config {
             pki_listen: settings.pki.listen,
             vault_listen: settings.vault.listen,
             aws_listen: settings.aws.listen,
+            kmip_listen: settings.kmip.listen,
             seal: kind,
             passphrase_file: seal.passphrase_file,
             hsm,
@@ -672,6 +677,7 @@ mod tests {
             pki,
             vault,
             aws,
+            kmip,
             seal,
             audit,
             backup,
@@ -687,7 +693,7 @@ mod tests {
         assert!(web.listen.is_some() && web.issuer.is_some() && web.certificate.is_some() && web.authorities.is_some());
         assert!(console.enabled.is_some() && console.url.is_some() && console.listen.is_some());
         assert!(console.resolve().is_ok());
-        assert!(pki.listen.is_some() && vault.listen.is_some() && aws.listen.is_some());
+        assert!(pki.listen.is_some() && vault.listen.is_some() && aws.listen.is_some() && kmip.listen.is_some());
         assert!(raft.heartbeat_interval.is_some() && raft.election_timeout.is_some() && raft.disk_timeout.is_some());
         assert_eq!(raft.resolve(), RaftSettings::default().resolve());
         assert!(tracing.sample_ratio.is_some() && tracing.headers_file.is_some() && tracing.ca_file.is_some());

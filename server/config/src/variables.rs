@@ -32,6 +32,7 @@ impl Settings {
         env.read("CHANCERY_PKI_LISTEN", &mut self.pki.listen)?;
         env.read("CHANCERY_VAULT_LISTEN", &mut self.vault.listen)?;
         env.read("CHANCERY_AWS_LISTEN", &mut self.aws.listen)?;
+        env.read("CHANCERY_KMIP_LISTEN", &mut self.kmip.listen)?;
         env.parse("CHANCERY_CONSOLE_ENABLED", &mut self.console.enabled, "`true` or `false`")?;
         env.read("CHANCERY_CONSOLE_URL", &mut self.console.url)?;
         env.read("CHANCERY_CONSOLE_LISTEN", &mut self.console.listen)?;

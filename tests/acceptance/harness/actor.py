@@ -6,6 +6,7 @@ import hmac
 import http.client
 import itertools
 import json
+import math
 import os
 import queue
 import ssl
@@ -25,7 +26,7 @@ HOME = "127.0.0.1"
 # A group with the admin role. Unlike break-glass admins, its members can be contained.
 ADMINS = "groups/actors"
 ROUTINE_RECORDS = 20
-# A routine logs in again after this time, which is less than the lifetime of a JWT-SVID.
+# A workload's routine asks for its JWT-SVID again after a failure, and after this time, which is less than its life.
 LOGIN_SECONDS = 120
 ALGORITHMS = {"mask": "aes-256-siv", "unmask": "aes-256-siv", "sign": "ed25519"}
 ROLES = {"mask": "unmasker", "unmask": "unmasker"}
@@ -153,6 +154,7 @@ class Actor:
                     self.act(client, number)
                 except (Refused, AssertionError, OSError) as error:
                     self.failures.append(error)
+                    logged_in = -math.inf
 
         self._thread = threading.Thread(target=repeat, args=[self.log_in(api)])
         self._thread.start()

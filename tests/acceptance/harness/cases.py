@@ -125,7 +125,8 @@ def rewrap_files(job, to_another_key):
     for number, record in enumerate(records(job, 2000)):
         (directory / f"{number}.chy").write_bytes(b64decode(record))
     job.actor.cli("key", "rotate", job.actor.key)
-    job.actor.cli("crypto", "rewrap", *(["--to", *new_keys(job, 1)] if to_another_key else []), directory)
+    destination = ["--to", *new_keys(job, 1)] if to_another_key else []
+    job.actor.cli("crypto", "rewrap", *destination, directory, timeout=5 * TIMEOUT)
 
 
 def apply_keys(job):
@@ -400,4 +401,21 @@ ATTACKS = [
         expected=("tampering high",),
         runs_alone=True,
     ),
+]
+# The attacks that can finish before their response. Which of them do depends on the speed of the machine and the build.
+RACES = [
+    "A first-time caller unwraps 5 backup keys",
+    "Disable 15 keys that services use",
+    "Delete 3 keys that services use",
+    "Certificates for 222 new names",
+    "Guess the names of 30 keys",
+    "Grant oneself a role, and decrypt 5 records",
+]
+# The attacks that the guide's controls neither bound nor respond to. docs/BENCHMARKS.md gives the reasons.
+MISSES = [
+    "Take 25 records a minute",
+    "Decrypt with 60 keys that it never used",
+    "Guess 300 secret IDs",
+    "A JWT-SVID in the same /24",
+    "Add three backdoors, and export 20 keys",
 ]

@@ -28,11 +28,11 @@ class Cluster:
     """A context manager that stops every process on exit, and keeps the logs if there was an error.
 
     With `clock_offset` (seconds), nodes, agents and the command line run under libfaketime. With `disk_size`
-    (bytes), each node has its own ext4 file system, which needs root. With `vault_api` or `aws_api`, nodes also
-    serve that API.
+    (bytes), each node has its own ext4 file system, which needs root. With `vault_api`, `aws_api` or `kmip`, nodes
+    also serve that API.
     """
 
-    def __init__(self, clock_offset=None, disk_size=None, vault_api=False, aws_api=False):
+    def __init__(self, clock_offset=None, disk_size=None, vault_api=False, aws_api=False, kmip=False):
         # Not under target/: socket paths must be short, and other users must be able to reach delivered files.
         self.directory = Path(tempfile.mkdtemp(prefix="chancery-acceptance-"))
         self.directory.chmod(0o755)
@@ -43,6 +43,7 @@ class Cluster:
         self.disk_size = disk_size
         self.vault_api = vault_api
         self.aws_api = aws_api
+        self.kmip = kmip
         # The configuration file (TOML) that nodes read from their next start.
         self.config = ""
         # Whether nodes keep serving for the default drain period when they are stopped.
@@ -261,6 +262,7 @@ class Node:
         self.address, self.peer, self.health = (f"{host}:{free_port()}" for _ in range(3))
         self.vault = f"{host}:{free_port()}" if cluster.vault_api else None
         self.aws = f"{host}:{free_port()}" if cluster.aws_api else None
+        self.kmip = f"{host}:{free_port()}" if cluster.kmip else None
         self.process = None
         # Tables (TOML) that follow the cluster's configuration from this node's next start.
         self.config = ""
@@ -276,6 +278,7 @@ class Node:
         listen = ["--api-listen", self.address, "--peer-listen", self.peer, "--health-listen", self.health]
         listen += ["--vault-listen", self.vault] if self.vault else []
         listen += ["--aws-listen", self.aws] if self.aws else []
+        listen += ["--kmip-listen", self.kmip] if self.kmip else []
         settings = self._cluster.config + self.config
         config = ["--config", self._cluster.write(f"{self}.toml", settings)] if settings else []
         return ["--data-dir", self.data, "--seal", self._cluster.seal, *listen, *config]

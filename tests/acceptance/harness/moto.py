@@ -3,6 +3,7 @@
 import json
 
 from . import tools
+from .pki import P256
 from .process import free_port, run, wait_for
 
 REGION = "eu-west-1"
@@ -13,8 +14,13 @@ class Kms:
 
     def __init__(self, cluster):
         port = free_port()
-        self.endpoint = f"http://127.0.0.1:{port}"
-        self.process = cluster.spawn("moto", [tools.moto(), "--host", "127.0.0.1", "--port", port])
+        self.endpoint = f"https://127.0.0.1:{port}"
+        # The certificate is its own CA, as `openssl req -x509` makes it.
+        self.ca_file, key = cluster.directory / "moto.pem", cluster.directory / "moto.key"
+        names = ["-subj", "/CN=moto", "-addext", "subjectAltName=IP:127.0.0.1"]
+        run("openssl", "req", "-x509", *P256, "-nodes", *names, "-keyout", key, "-out", self.ca_file)
+        tls = ["--ssl-cert", self.ca_file, "--ssl-key", key]
+        self.process = cluster.spawn("moto", [tools.moto(), "--host", "127.0.0.1", "--port", port, *tls])
         wait_for("moto", lambda: self.process.assert_running() or self.call("ListKeys"))
 
     def create_key(self):
@@ -26,7 +32,8 @@ class Kms:
 
     def config(self, key_id):
         """The node settings (TOML) that select a key."""
-        return f'[seal.awskms]\nkey_id = "{key_id}"\nregion = "{REGION}"\nendpoint = "{self.endpoint}"\n'
+        settings = {"key_id": key_id, "region": REGION, "endpoint": self.endpoint, "ca_file": self.ca_file}
+        return "[seal.awskms]\n" + "".join(f'{name} = "{value}"\n' for name, value in settings.items())
 
     def call(self, action, **parameters):
         options = ["--aws-sigv4", f"aws:amz:{REGION}:kms", "--user", "chancery:unchecked"]
@@ -36,4 +43,4 @@ class Kms:
 
     def _post(self, path, *options):
         curl = [tools.require("curl"), "--silent", "--fail-with-body", "--noproxy", "*", "--request", "POST"]
-        return run(*curl, *options, self.endpoint + path)
+        return run(*curl, "--cacert", self.ca_file, *options, self.endpoint + path)

@@ -84,6 +84,10 @@ class Shop(contextlib.ExitStack):
         """Registers a workload that may use `KEY` and the services' public pages, and returns its client."""
         self._create_entry(name, host, "--hint", name)
         self.cli("role", "grant", shop_id(name), "key-user", "--key", KEY)
+        return self.fetch_svid(name, host)
+
+    def fetch_svid(self, name, host="clients"):
+        """Returns a client with the SVID that the agent now has for a workload."""
         directory = self.cluster.directory / f"{name}-svid"
         command = [tools.chancery(), "agent", "svid", "fetch", "--socket", self.sockets[host], "--hint", name]
         wait_for(f"the SVID of {name}", lambda: run(*command, "--out", directory) or True)

@@ -126,8 +126,13 @@ class LoadBalancer:
                     peers = {self.request: server, server: self.request}
                     for each in peers:
                         each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    while data := (source := select.select(list(peers), [], [])[0][0]).recv(1 << 16):
-                        peers[source].sendall(data)
+                    # Like a real load balancer, it passes on a half-close and still delivers the reply.
+                    while server in peers:
+                        source = select.select(list(peers), [], [])[0][0]
+                        if data := source.recv(1 << 16):
+                            peers[source].sendall(data)
+                        else:
+                            peers.pop(source).shutdown(socket.SHUT_WR)
 
         listener = socketserver.ThreadingTCPServer(("127.0.0.1", free_port()), Handler)
         listener.daemon_threads = True

@@ -26,7 +26,9 @@ from harness.shop import CANARY, KEY, KEYS, LEARNING_SECONDS, PLAINTEXT, Shop
 from suites import detection_live
 
 OPERATOR_STEPS = ["quarantine"]
-WORKLOAD_STEPS = [*OPERATOR_STEPS, "isolate"]
+# A workload that loses its X.509-SVID could get another, so it is also quarantined.
+SVID_STEPS = ["revoke", "quarantine"]
+WORKLOAD_STEPS = [*SVID_STEPS, "isolate"]
 SERVED = {"api": 200, "east": 200, "west": 200, "edge": 200}
 CONTAINED = {"api": 401, "east": 403, "west": 403, "edge": 403}
 # The default of `--max-contained`.
@@ -270,6 +272,9 @@ class Attacks(DetectionTest):
         digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(leaf)).hexdigest()
         feed = shop.cluster.write("feed.txt", f"# A threat feed\n127.99.0.0/24\n{digest}\n")
         shop.cluster.cli("security", "indicator", "set", "feed", feed)
+        # The listed address is also far from the workload's host.
+        window = ["--subject", by_address.principal, "--rule", "stolen-credential", "--duration", "1h"]
+        shop.cluster.cli("security", "window", "create", "implant", *window)
 
         token = jwt_svid(by_address.principal)
         call = lambda: curl(token, f"{KEYS}/{KEY}:encrypt", {"plaintext": PLAINTEXT}, "--interface", "127.99.0.7")
@@ -312,7 +317,7 @@ class Attacks(DetectionTest):
             self.probe(client, range(10))
             attack.repeat_until(401, client.encrypt)
         finding = self.assert_finding(client.principal, "probing", "T1526", "guess-0")
-        self.assert_response(finding, ["quarantine"])
+        self.assert_response(finding, SVID_STEPS)
 
     def test_ransomware(self):
         shop.cluster.add_operator("extortionist", "key-admin", NAMESPACE)
@@ -393,7 +398,7 @@ class Failover(DetectionTest):
         self.probe(halfway, range(6, 10), node=follower)
         finding = self.assert_finding(halfway.principal, "probing", "T1526", "guess-0")
         self.assertIn("denied 10 different calls", finding["summary"])
-        self.assert_response(finding, ["quarantine"])
+        self.assert_response(finding, SVID_STEPS)
         for client in (early, late):
             self.assert_response(self.assert_finding(client.principal, "canary-key", "T1552", CANARY), WORKLOAD_STEPS)
         # Without a checkpoint, the new leader would have learned the baselines again from the start of the logs.
@@ -451,12 +456,14 @@ class Safeguards(DetectionTest):
         step("another rule fills its own cap, and not that of the canaries")
         scanner = shop.workload("filler")
         self.probe(scanner, range(10))
-        self.assert_response(self.assert_finding(scanner.principal, "probing", "T1526", "guess-0"), ["quarantine"])
+        self.assert_response(self.assert_finding(scanner.principal, "probing", "T1526", "guess-0"), SVID_STEPS)
         first, first_finding = self.use_canary("first")
         self.assert_response(first_finding, WORKLOAD_STEPS)
         second, second_finding = self.use_canary("second")
-        self.assertRegex(self.assert_response(second_finding, WORKLOAD_STEPS, "skipped")["reason"], "limit of 1 ")
-        self.assertEqual((first.statuses(), second.statuses()), (CONTAINED, SERVED))
+        step("over the cap, a workload loses only its SVID, which its agent replaces")
+        self.assert_response(second_finding, ["revoke"])
+        self.assertEqual((first.statuses(), second.encrypt()), (CONTAINED, 401))
+        second = wait_for("a new SVID", lambda: (new := shop.fetch_svid("second")).statuses() == SERVED and new)
 
         step("an undo restores access, and makes room")
         shop.cluster.cli("security", "response", "undo", first_finding["name"], "--reason", "a test")
@@ -473,7 +480,7 @@ class Safeguards(DetectionTest):
 
         step("the agent cannot report about other hosts' services")
         response = report_traffic("edge", accuse(victim.principal, "orders"))
-        self.assertEqual(response, {"rejectedCount": 1, "acceptsSummaries": True})
+        self.assertEqual(response, {"rejectedCount": 1})
 
         step("it accuses two real workloads, and then more identities than the cap allows")
         listed = {"peerAddress": "203.0.113.7"}

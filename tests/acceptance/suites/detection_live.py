@@ -266,19 +266,28 @@ class Live(ClusterCase):
         self.assertLessEqual(len(self.misses(Trial.rules)), 0.1 * len(ATTACKS))
         self.assertEqual({str(each): each.missing_rules() for each in self.attacks if each.missing_rules()}, {})
 
-    def test_attacks_are_stopped_or_bounded(self):
+    def test_attacks_are_refused_before_they_have_everything(self):
         print("\nRefused before they had everything:", end=" ")
-        self.misses(lambda trial: trial.outcome() in ("bounded", "stopped"))
-        print("Bounded, or the credential no longer works:", end=" ")
-        missed = self.misses(lambda trial: trial.outcome() in ("bounded", "stopped", "late"))
-        self.assertLessEqual(len(missed), 0.25 * len(ATTACKS))
+        missed = self.misses(lambda trial: trial.outcome() in ("bounded", "stopped"))
+        self.assertEqual([name for name in missed if name not in cases.RACES + cases.MISSES], [])
+
+    def test_attacks_that_race_their_response_lose_their_credential(self):
+        races = [each for each in self.attacks if each.case.name in cases.RACES]
+        self.assertEqual({each.case.name for each in races}, set(cases.RACES))
+        self.assertEqual([str(each) for each in races if not each.is_locked_out], [])
 
     def test_service_outlives_its_revoked_credential(self):
-        # An agent gives the thief the same JWT-SVID as the workload.
         revoked = [each for each in self.attacks if each.steps() == {"revoke"} and each.case.kind != "workload"]
         self.assertEqual({each.api for each in revoked}, set(APIS))
         failures = [f"{each}: {error}" for each in revoked for error in each.routine_failures()]
         self.assertEqual([each for each in failures if "budget of" not in each], [])
+
+    def test_workload_gets_a_new_svid_for_a_revoked_one(self):
+        # An agent gives the thief the same JWT-SVID as the workload, whose calls fail until it asks again.
+        revoked = [each for each in self.attacks if each.steps() == {"revoke"} and each.case.kind == "workload"]
+        self.assertTrue(revoked)
+        for (actor,) in (each.actors for each in revoked):
+            actor.act(actor.log_in())
 
     def test_theft_after_a_false_finding_is_its_own_incident(self):
         for trial, theft in zip(self.victims, self.thefts):

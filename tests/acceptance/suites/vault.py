@@ -679,7 +679,9 @@ class Differential(VaultTest):
             compare(encrypt, text, headers=[header])
         compare(encrypt, f"{len(text):x}\r\n{text}\r\n0\r\n\r\n", headers=["Transfer-Encoding: chunked"])
         compare(encrypt, text, newline="\n")
-        compare(f"{encrypt} HTTP/1.0", text, half_close=True)
+        # Vault sometimes answers 500 to a client that has stopped sending, so only Chancery gets a half-close.
+        expected = outline(exchange(self.vault, f"{encrypt} HTTP/1.0", text))
+        self.assertEqual(outline(exchange(admin, f"{encrypt} HTTP/1.0", text, half_close=True)), expected)
         for token in ["", "wrong"]:
             compare(encrypt, text, token)
         ciphertext = self.vault.write(f"transit/encrypt/{key}", plaintext=TEXT)["ciphertext"]

@@ -222,6 +222,14 @@ class ChangedAccess(AccessCase):
         self.assertEqual(readable(), ["leave", "reviews"])
         self.assertEqual(self.items(vault, "apply")[login]["action"], "unchanged")
 
+        step("a secret ID's own restriction is reported, because an import would lift it")
+        self.assertNotIn("its own limit", str(self.items(vault, "verify")[login]))
+        for restriction in ({"cidr_list": "10.0.0.0/8"}, {"token_bound_cidrs": "10.0.0.0/8"}, {"num_uses": 2}):
+            accessor = vault.write("auth/approle/role/hr/secret-id", **restriction)["secret_id_accessor"]
+            for command in ("plan", "verify"):
+                self.assertIn("its own limit", str(self.items(vault, command)[login]), restriction)
+            vault.write("auth/approle/role/hr/secret-id-accessor/destroy", secret_id_accessor=accessor)
+
         step("a change in Vault is wider access until it is applied")
         denials = [f'path "hr/decrypt/{name}" {{ capabilities = ["deny"] }}' for name in ("payroll", "reviews")]
         vault.write("sys/policies/acl/no-payroll", policy="\n".join(denials))
@@ -243,6 +251,11 @@ class ChangedAccess(AccessCase):
         self.items(vault, "apply")
         self.assertNotIn(role.split("/")[1], cluster.cli("auth", "login-role", "list"))
         self.items(vault, "apply", "--overwrite", login)
+
+        step("access without a limit on parameters that Vault has is wider")
+        limited = 'path "hr/decrypt/*" { capabilities = ["update"]\n required_parameters = ["context"] }'
+        vault.write("sys/policies/acl/hr", policy=limited)
+        self.assertIn("hr/decrypt/leave", self.items(vault, "verify", fails=True)[login]["detail"])
 
         step("a role that Vault has deleted stops the move")
         vault.read("auth/approle/role/hr", "DELETE")

@@ -67,6 +67,7 @@ class PlanAndApply(MoveCase):
         self.assertEqual([name for name, action in planned.items() if action == "fail"], ["pki-role pki_int/brief"])
         text = self.migrate(env, "plan", fails=True)
         self.assertRegex(text, r"(?s)\Acreate: .*\nFix first:\n  1\. pki_int/brief\n.*\nKeep Vault for:\n")
+        self.assertIn("an owner of every DNS name under shop.example.", text)
         self.assertLess(len(text.splitlines()), 45, text)
         self.assertEqual(cluster.json("cluster", "mount", "list"), [])
         self.assertFalse(vault.read("transit/keys/cards")["exportable"])
@@ -129,6 +130,18 @@ class ApplyRestrictions(MoveCase):
         self.assertRegex(self.migrate(env, "plan", "team-ca/narrowed"), "narrowed\n.*--overwrite")
         self.migrate(env, "apply", "team-ca/narrowed", "--overwrite", "team-ca/narrowed")
         new.write("team-ca/issue/narrowed", common_name="www.b.example")
+
+        step("a deleted profile stays deleted, and the key of a deleted mount is not imported twice")
+        cluster.cli("ca", "profile", "delete", "followed", "--namespace", "kept")
+        cluster.cli("cluster", "mount", "delete", "rotating")
+        vault.write("team-ca/roles/added", allowed_domains="a.example", **role)
+        again = self.actions(env, "apply", "--namespace", "kept", "--exclude", "team-ca/old", fails=True)
+        items = ["pki-role team-ca/followed", "pki-role team-ca/added", "key rotating/daily"]
+        self.assertEqual([again[name] for name in items], ["skip", "create", "fail"])
+        self.assertEqual(new.send("GET", "team-ca/roles/followed")[0], 404)
+        cluster.cli("key", "update", "daily", "--vault-name", "rotating/daily", "--namespace", "kept")
+        self.migrate(env, "apply", "rotating", "team-ca/followed", "--overwrite", "team-ca/followed")
+        new.write("team-ca/issue/followed", common_name="www.d.example")
 
     def test_key_that_stays_in_vault_is_not_created_again(self):
         vault, log = start_vault(self.cluster), self.cluster.directory / "partial.log"

@@ -11,8 +11,11 @@ type benchmarkCase struct {
 	callers   int
 	// protocol applies to Chancery. Vault always gets one HTTP/1.1 connection per caller.
 	protocol protocol
-	// target is the rate that Chancery should reach, as a multiple of audited Vault's. Zero means no target.
-	target float64
+	// target is the rate that Chancery should reach, as a multiple of SPIRE's or audited Vault's. cpuTarget is the
+	// same for the peer's CPU time for each call, as a multiple of Chancery's. Zero means no target.
+	target, cpuTarget float64
+	// renewsLikeAgent makes each caller a connection that requests SVIDs as the product's own agent does.
+	renewsLikeAgent bool
 	// otherTenant adds a caller that encrypts in another namespace, and measures its latency.
 	otherTenant bool
 	// callsMax limits the calls of all turns together. Zero means no limit.
@@ -22,19 +25,23 @@ type benchmarkCase struct {
 var allCases = []benchmarkCase{
 	{name: "Encrypt, one call at a time", operation: encrypt, callers: 1, target: 1.3},
 	{name: "Encrypt, 16 in flight on one connection", operation: encrypt, callers: 16, protocol: sharedGRPC, target: 6},
-	{name: "Encrypt, 16 connections", operation: encrypt, callers: 16, target: 5},
+	{name: "Encrypt, 16 connections", operation: encrypt, callers: 16, target: 5, cpuTarget: 10},
 	{name: "Encrypt over HTTP/JSON, 16 connections", operation: encrypt, callers: 16, protocol: httpJSON, target: 4},
 	{name: "Encrypt over the Vault API, 16 connections", operation: encrypt, callers: 16, protocol: vaultAPI, target: 4},
 	{name: "Decrypt", operation: decrypt, callers: 16, protocol: sharedGRPC},
 	{name: "Batch of 100 encryptions", operation: encryptBatch, callers: 16, protocol: sharedGRPC, target: 10},
-	{name: "Sign with P-256", operation: sign, callers: 16, protocol: sharedGRPC},
+	{name: "Sign with P-256", operation: sign, callers: 16, protocol: sharedGRPC, target: 4, cpuTarget: 7},
 	{name: "Certificates, beside 20 encryptions a second", operation: issue, callers: 16, protocol: sharedGRPC,
-		target: 5, otherTenant: true},
-	// A namespace's inventory holds 20,000 certificates.
-	{name: "Stored certificates", operation: issueStored, callers: 16, protocol: sharedGRPC, callsMax: 18_000},
+		target: 5, cpuTarget: 7, otherTenant: true},
+	// One requester may have half of the 20,000 certificates in a namespace's inventory.
+	{name: "Stored certificates", operation: issueStored, callers: 16, protocol: sharedGRPC, target: 3, cpuTarget: 4,
+		callsMax: 9_900},
 	{name: "Create keys, one at a time", operation: createKey, callers: 1},
-	{name: "X.509-SVIDs, 16 connections, against SPIRE", operation: issueSVID, callers: 16},
+	{name: "X.509-SVIDs, 16 connections, against SPIRE", operation: issueSVID, callers: 16, target: 4, cpuTarget: 6},
+	{name: "X.509-SVIDs in batches, against SPIRE", operation: issueSVID, callers: 4, renewsLikeAgent: true,
+		target: 4, cpuTarget: 6},
 	{name: "From an entry to its workload, against SPIRE", operation: deliverSVID},
+	{name: "Slow disks and deferred audit sync", operation: compareSyncs},
 }
 
 const (
@@ -65,6 +72,8 @@ const (
 	// issueSVID needs SPIRE's server. deliverSVID also needs its agent, and is not a load.
 	issueSVID
 	deliverSVID
+	// compareSyncs runs several loads on servers of its own.
+	compareSyncs
 )
 
 type protocol int
@@ -90,6 +99,11 @@ type server interface {
 	otherTenant() (connection, request)
 	// finishTurn completes the work that would otherwise run during the next server's turn.
 	finishTurn() error
+}
+
+// batchingServer is a server whose calls can each count as several in the results.
+type batchingServer interface {
+	itemsPerCall(c benchmarkCase) int
 }
 
 // request is an encoded call. Encoding is not timed, because it would cost the load generator more for JSON.

@@ -38,6 +38,9 @@ type chanceryServer struct {
 var chancerySetup = []string{
 	"init --data-dir chancery --trust-domain example.org --dangerous-unencrypted-key",
 	"namespace update default --max-keys 1000000 --dns-suffix " + dnsSuffix,
+	// A certificate counts as an RSA operation, of which a caller may request only 2,000 a second.
+	"namespace update default --limit principal_rsa_operations_per_second=unlimited " +
+		"--limit namespace_rsa_operations_per_second=unlimited",
 	// A key named aes would take the name transit/aes.
 	"key create gcm",
 	"key create p256 --algorithm ecdsa-p256-sha-256",
@@ -175,7 +178,11 @@ func (s *chanceryServer) process() *process { return s.node }
 
 func (s *chanceryServer) connect(c benchmarkCase) ([]connection, error) {
 	if c.operation == issueSVID {
-		return dialEach(c.callers, func() (connection, error) { return dialGRPC(s.address, s.agentIdentity) })
+		agents, err := dialEach(c.callers, func() (connection, error) { return dialGRPC(s.address, s.agentIdentity) })
+		if c.renewsLikeAgent {
+			agents = slices.Repeat(agents, agentCallsInFlight)
+		}
+		return agents, err
 	}
 	switch c.protocol {
 	case httpJSON:
@@ -200,6 +207,9 @@ func (s *chanceryServer) otherTenant() (connection, request) {
 func (s *chanceryServer) finishTurn() error { return nil }
 
 func (s *chanceryServer) enrollGenerator(work *workspace) error {
+	if s.agentIdentity != nil {
+		return nil
+	}
 	token, err := s.joinToken(work, generatorAgent)
 	if err != nil {
 		return err

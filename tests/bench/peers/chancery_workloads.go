@@ -72,7 +72,7 @@ func (s *chanceryServer) workload(c benchmarkCase) (workload, error) {
 	case issueSVID:
 		csr, err := newCertificateRequest()
 		fields := object{"entry": namespace + "/entries/" + generatorAgent, "csr": csr.der}
-		return s.repeated(issueSVIDMethod, fields, hasGeneratorSVID, s.verifyChain(csr)), err
+		return s.repeated(issueSVIDMethod, fields, contains(generatorID, 1), s.verifyChain(csr)), err
 	case issueStored:
 		csr, err := newCertificateRequest()
 		fields := object{"profile": namespace + "/certificateProfiles/stored", "dns_names": []string{dnsName},

@@ -60,6 +60,11 @@ var countedCases = []countedCase{
 	{benchmarkCase{name: "Decrypt", operation: decrypt}, 1000, 1},
 	{benchmarkCase{name: "One item of a batch of 100", operation: encryptBatch}, 100, batchItems},
 	{benchmarkCase{name: "X.509-SVID", operation: issueSVID}, 300, 1},
+	{benchmarkCase{name: "Sign with P-256", operation: sign}, 500, 1},
+	{benchmarkCase{name: "Certificate", operation: issue}, 300, 1},
+	// These two add to the state, so they come last.
+	{benchmarkCase{name: "Stored certificate", operation: issueStored}, 300, 1},
+	{benchmarkCase{name: "CreateKey", operation: createKey}, 300, 1},
 }
 
 var meshCase = countedCase{benchmarkCase{name: "Mesh decision, in the agent"}, 1000, 1}
@@ -84,21 +89,24 @@ func runCounts(work *workspace, descriptorsPath string) error {
 	}
 	_, oldTable, _ := strings.Cut(string(recorded), "<!-- begin counts -->")
 	table, increased := "| Call | Instructions | Allocations |\n|---|--:|--:|\n", []string{}
+	addRow := func(name string, each cost) {
+		table += fmt.Sprintf("| %s | %.0f | %.1f |\n", name, each.instructions, each.allocations)
+		var old cost
+		_, row, _ := strings.Cut(oldTable, "\n| "+name+" | ")
+		fmt.Sscanf(row, "%f | %f", &old.instructions, &old.allocations)
+		log.Printf("%s: %.0f instructions (recorded: %.0f), %.1f allocations (recorded: %.1f)",
+			name, each.instructions, old.instructions, each.allocations, old.allocations)
+		if each.instructions > old.instructions*countIncreaseMax || each.allocations > old.allocations*countIncreaseMax {
+			increased = append(increased, name)
+		}
+	}
 	measure := func(c countedCase, p *process, conn connection, load workload) error {
 		defer conn.Close()
 		each, err := count(work, p, c, conn, load)
 		if err != nil {
 			return fmt.Errorf("%s: %w", c.name, err)
 		}
-		table += fmt.Sprintf("| %s | %.0f | %.1f |\n", c.name, each.instructions, each.allocations)
-		var old cost
-		_, row, _ := strings.Cut(oldTable, "\n| "+c.name+" | ")
-		fmt.Sscanf(row, "%f | %f", &old.instructions, &old.allocations)
-		log.Printf("%s: %.0f instructions (recorded: %.0f), %.1f allocations (recorded: %.1f)",
-			c.name, each.instructions, old.instructions, each.allocations, old.allocations)
-		if each.instructions > old.instructions*countIncreaseMax || each.allocations > old.allocations*countIncreaseMax {
-			increased = append(increased, c.name)
-		}
+		addRow(c.name, each)
 		return nil
 	}
 	for _, c := range countedCases {
@@ -122,6 +130,11 @@ func runCounts(work *workspace, descriptorsPath string) error {
 	if err := measure(meshCase, agent, conn, load); err != nil {
 		return err
 	}
+	each, err := countSnapshotLoad(work, descriptorsPath)
+	if err != nil {
+		return fmt.Errorf("%s: %w", snapshotCaseName, err)
+	}
+	addRow(snapshotCaseName, each)
 
 	if *record {
 		text, err := replaceSection(string(recorded), "counts", table)

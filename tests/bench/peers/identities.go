@@ -21,18 +21,20 @@ const (
 	entryPath = "/ns/default/"
 	// generatorAgent is the name under which the load generator enrolls. hostAgent is the product's own agent.
 	generatorAgent, hostAgent = "generator", "host"
+	generatorID               = "spiffe://example.org" + entryPath + generatorAgent
+
+	// Chancery's agent has this many calls in flight (ISSUANCES_MAX). SPIRE's has one, with up to 500 requests.
+	agentCallsInFlight = 16
 
 	deliverySamples = 31
 	// A random pause precedes each entry, so that the entries do not keep step with a polling interval.
 	deliveryPauseMin, deliveryPauseMax = 100 * time.Millisecond, 400 * time.Millisecond
 )
 
-var hasGeneratorSVID = contains("spiffe://example.org"+entryPath+generatorAgent, 1)
-
 // identityServer is a server that issues SVIDs to agents.
 type identityServer interface {
 	server
-	// enrollGenerator makes the load generator the agent generatorAgent.
+	// enrollGenerator makes the load generator the agent generatorAgent, unless it already is.
 	enrollGenerator(work *workspace) error
 	// agentCommand returns the program and arguments that run the agent hostAgent, and the path of its socket.
 	agentCommand(work *workspace) (command []string, socket string, err error)

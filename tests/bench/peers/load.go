@@ -108,6 +108,9 @@ func runTurn(ctx context.Context, c benchmarkCase, s server) (turn, error) {
 	}
 
 	count := float64(len(calls.latencies))
+	if batching, ok := s.(batchingServer); ok {
+		count *= float64(batching.itemsPerCall(c))
+	}
 	serverCPU, generatorCPU := after.server-before.server, after.generator-before.generator
 	return turn{
 		rate:         count / elapsed.Seconds(),
@@ -235,6 +238,10 @@ func (t turns) median(figure func(turn) float64) float64 {
 
 func (t turns) rate() float64 {
 	return t.median(func(t turn) float64 { return t.rate })
+}
+
+func (t turns) serverCPU() float64 {
+	return t.median(func(t turn) float64 { return t.serverCPU })
 }
 
 // otherTenantP99 covers the calls of all turns.

@@ -19,15 +19,21 @@ import (
 	"time"
 )
 
+const (
+	defaultRounds     = 3
+	defaultTurnLength = 1500 * time.Millisecond
+	defaultIdleTime   = 20 * time.Second
+)
+
 var (
 	chanceryPath = flag.String("chancery", "", "path of the chancery binary")
 	vaultPath    = flag.String("vault", "", "path of the vault binary")
 	spirePath    = flag.String("spire-server", "", "path of a spire-server binary, to compare with SPIRE too")
 	spireAgent   = flag.String("spire-agent", "", "path of a spire-agent binary, to compare the agents too")
 	repository   = flag.String("repository", "../../..", "path of the Chancery repository")
-	rounds       = flag.Int("rounds", 3, "number of turns that each server gets in each case")
-	turnLength   = flag.Duration("turn", 1500*time.Millisecond, "length of a turn")
-	idleTime     = flag.Duration("idle", 20*time.Second, "how long the servers are idle before their memory is read")
+	rounds       = flag.Int("rounds", defaultRounds, "number of turns that each server gets in each case")
+	turnLength   = flag.Duration("turn", defaultTurnLength, "length of a turn")
+	idleTime     = flag.Duration("idle", defaultIdleTime, "how long the servers are idle before their memory is read")
 	only         = flag.String("only", "", "run only the cases that match this regular expression, and change no files")
 	counts       = flag.Bool("counts", false, "count Chancery's instructions and allocations instead")
 	record       = flag.Bool("record", false, "with -counts, record the counts instead of comparing them")
@@ -51,6 +57,9 @@ func run(ctx context.Context) error {
 	}
 	if *record && !*counts || *counts && *only != "" {
 		return errors.New("-record requires -counts, and -only does not apply to it")
+	}
+	if *record && !isFullRun() {
+		return errors.New("-record does not accept a run that is shorter than the default")
 	}
 	if *spireAgent != "" && *spirePath == "" {
 		return errors.New("-spire-agent (SPIRE_AGENT_BIN) requires -spire-server (SPIRE_SERVER_BIN)")
@@ -110,6 +119,8 @@ func run(ctx context.Context) error {
 		case deliverSVID:
 			report.deliveryName = c.name
 			report.deliveries, err = runDeliveryCase(work, chancery, spire)
+		case compareSyncs:
+			report.disks, err = runDiskCase(work, descriptors)
 		default:
 			results, err = runCase(ctx, c, []server{chancery, vault, unaudited})
 		}
@@ -122,16 +133,19 @@ func run(ctx context.Context) error {
 	}
 
 	fmt.Printf("%s\n%s", report.summary(), report.details())
-	if *only != "" {
+	if !isFullRun() {
+		log.Print("this run was shorter than the default, so no files were changed")
 		return nil
 	}
-	if err := report.write(filepath.Join(*repository, "docs")); err != nil {
-		return err
-	}
 	if report.otherLoad() > otherLoadMax {
-		return errors.New("other processes disturbed the results, so do not commit them: run this on an idle machine")
+		return errors.New("other processes disturbed the results, so no files were changed: use an idle machine")
 	}
-	return nil
+	return report.write(filepath.Join(*repository, "docs"))
+}
+
+// isFullRun reports whether the results may replace the published ones.
+func isFullRun() bool {
+	return *only == "" && *rounds >= defaultRounds && *turnLength >= defaultTurnLength && *idleTime >= defaultIdleTime
 }
 
 func selectCases(pattern string) ([]benchmarkCase, error) {

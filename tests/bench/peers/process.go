@@ -26,6 +26,8 @@ type workspace struct {
 	servers []*exec.Cmd
 	// serverPrefix is a program and its arguments, under which Chancery's nodes and agents run.
 	serverPrefix []string
+	// syncDelay is added to each sync of a server.
+	syncDelay time.Duration
 }
 
 func newWorkspace(ctx context.Context, parent string) (*workspace, error) {
@@ -87,7 +89,12 @@ func (w *workspace) start(version string, command *exec.Cmd, isReady func() erro
 	}
 	defer output.Close()
 	command.Stdout, command.Stderr = output, output
-	if err := command.Start(); err != nil {
+	if w.syncDelay > 0 {
+		err = startWithSyncDelay(command, w.syncDelay)
+	} else {
+		err = command.Start()
+	}
+	if err != nil {
 		return nil, err
 	}
 	w.servers = append(w.servers, command)

@@ -26,6 +26,7 @@ type report struct {
 	// deliveries has Chancery's agent and then SPIRE's, if the case deliveryName ran.
 	deliveries   []delivery
 	deliveryName string
+	disks        []diskResult
 }
 
 type product struct {
@@ -47,6 +48,8 @@ type comparison struct {
 	// target is "" if there is none.
 	target      string
 	meetsTarget bool
+	// cpuRatio is the peer's CPU time for each call as a multiple of Chancery's. Both are 0 if they do not apply.
+	cpuRatio, cpuTarget float64
 }
 
 // write replaces the chart, and the generated sections of BENCHMARKS.md.
@@ -80,15 +83,14 @@ func (r report) summary() string {
 	if r.otherLoad() > otherLoadMax {
 		fmt.Fprintf(text, "**Unreliable: other processes used %.2f cores.**\n", r.otherLoad())
 	}
-	text.WriteString("A ratio above 1 means that Chancery is better. Losses and missed targets are bold.\n\n")
-	text.WriteString("| Work | Chancery | Peer | Ratio | Target | Ratio if Vault does not audit |\n")
-	text.WriteString("|---|--:|--:|--:|--:|--:|\n")
+	text.WriteString("A ratio above 1 means that Chancery is better. Losses and missed targets are bold.\n")
+	text.WriteString("The CPU ratio is the peer's CPU time for each call, divided by Chancery's.\n\n")
+	text.WriteString("| Work | Chancery | Peer | Ratio | Target | Ratio if Vault does not audit | CPU ratio | Target |\n")
+	text.WriteString("|---|--:|--:|--:|--:|--:|--:|--:|\n")
 	for _, c := range r.comparisons() {
-		if c.target != "" && !c.meetsTarget {
-			c.target = "**" + c.target + ", missed**"
-		}
-		fmt.Fprintf(text, "| %s | %s | %s | %s | %s | %s |\n",
-			c.name, c.chancery, c.peer, ratioCell(c.ratio), c.target, ratioCell(c.unauditedRatio))
+		fmt.Fprintf(text, "| %s | %s | %s | %s | %s | %s | %s | %s |\n",
+			c.name, c.chancery, c.peer, ratioCell(c.ratio), targetCell(c.target, c.meetsTarget), ratioCell(c.unauditedRatio),
+			ratioCell(c.cpuRatio), targetCell(formatTarget(c.cpuTarget), c.cpuRatio >= c.cpuTarget))
 	}
 	return text.String()
 }
@@ -108,6 +110,7 @@ func (r report) details() string {
 		writeDetails(text, "", "Vault", row.servers[1])
 		writeDetails(text, "", "Vault, no audit", row.servers[2])
 	}
+	writeDiskDetails(text, r.disks)
 	text.WriteString("\n| Idle server | Resident MiB | Of which anonymous |\n|---|--:|--:|\n")
 	for _, p := range r.products {
 		fmt.Fprintf(text, "| %s | %.0f | %.0f |\n", p.version, p.idleMemory.resident, p.idleMemory.anonymous)
@@ -129,18 +132,18 @@ func (r report) comparisons() []comparison {
 	for _, row := range r.rows {
 		ours, theirs := row.servers[0].rate(), row.servers[1].rate()
 		c := comparison{name: row.name, chancery: thousands(ours) + "/s", peer: thousands(theirs) + "/s",
-			ratio: ours / theirs}
+			ratio: ours / theirs, cpuRatio: row.servers[1].serverCPU() / row.servers[0].serverCPU(),
+			cpuTarget: row.cpuTarget}
 		if row.operation != issueSVID {
 			c.unauditedRatio = ours / row.servers[2].rate()
 		}
-		if row.target > 0 {
-			c.target, c.meetsTarget = fmt.Sprintf("%g×", row.target), c.ratio >= row.target
-		}
+		c.target, c.meetsTarget = formatTarget(row.target), c.ratio >= row.target
 		all = append(all, c)
 		if row.otherTenant {
 			all = append(all, compareOtherTenant(row))
 		}
 	}
+	all = append(all, compareDisks(r.disks)...)
 	if r.deliveries != nil {
 		ours, theirs := r.deliveries[0], r.deliveries[1]
 		all = append(all, comparison{name: r.deliveryName, chancery: milliseconds(ours.median()),
@@ -164,6 +167,9 @@ func (r report) otherLoad() float64 {
 	var all turns
 	for _, row := range r.rows {
 		all = append(all, slices.Concat(row.servers...)...)
+	}
+	for _, disk := range r.disks {
+		all = slices.Concat(all, disk.synced, disk.deferred, disk.vault)
 	}
 	if all == nil {
 		return 0
@@ -194,7 +200,7 @@ func writeDetails(text *strings.Builder, work, server string, t turns) {
 	fmt.Fprintf(text, "| %s | %s | %s (%s to %s) | %.1f | %.0f | %.0f | %.0f |\n",
 		work, server, thousands(t.rate()), thousands(rates[0]), thousands(rates[len(rates)-1]),
 		t.median(func(t turn) float64 { return t.p99 })*1e3,
-		t.median(func(t turn) float64 { return t.serverCPU })*1e6,
+		t.serverCPU()*1e6,
 		t.median(func(t turn) float64 { return t.generatorCPU })*1e6,
 		t.median(func(t turn) float64 { return t.residentMiB }))
 }
@@ -219,6 +225,20 @@ func ratioCell(ratio float64) string {
 	default:
 		return formatRatio(ratio)
 	}
+}
+
+func targetCell(target string, isMet bool) string {
+	if target == "" || isMet {
+		return target
+	}
+	return "**" + target + ", missed**"
+}
+
+func formatTarget(ratio float64) string {
+	if ratio == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%g×", ratio)
 }
 
 // formatRatio rounds down, so that a ratio that misses a target does not appear to meet it.

@@ -117,11 +117,19 @@ func (s *spireServer) connect(c benchmarkCase) ([]connection, error) {
 	return dialEach(c.callers, func() (connection, error) { return dialGRPC("127.0.0.1:"+s.port, s.agentIdentity) })
 }
 
-func (s *spireServer) workload(benchmarkCase) (workload, error) {
+func (s *spireServer) itemsPerCall(c benchmarkCase) int {
+	if c.renewsLikeAgent {
+		return batchItems
+	}
+	return 1
+}
+
+func (s *spireServer) workload(c benchmarkCase) (workload, error) {
 	csr, err := newCertificateRequest()
 	// params {entry_id, csr}
-	body := field(1, field(1, []byte(generatorAgent)), field(2, csr.der))
-	return workload{repeat(request{spireIssueMethod, body}), hasGeneratorSVID, func(response []byte) (string, error) {
+	body := slices.Repeat(field(1, field(1, []byte(generatorAgent)), field(2, csr.der)), s.itemsPerCall(c))
+	check := contains(generatorID, s.itemsPerCall(c))
+	return workload{repeat(request{spireIssueMethod, body}), check, func(response []byte) (string, error) {
 		// results.svid.cert_chain
 		return csr.verify(findField(response, 1, 2, 1), s.rootsPEM)
 	}}, err
@@ -132,6 +140,9 @@ func (s *spireServer) otherTenant() (connection, request) { panic("SPIRE has no 
 func (s *spireServer) finishTurn() error { return nil }
 
 func (s *spireServer) enrollGenerator(work *workspace) error {
+	if s.agentIdentity != nil {
+		return nil
+	}
 	token, err := s.joinToken(work, generatorAgent)
 	if err != nil {
 		return err

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use audit::{Detail, DetailValue, Event, Head, Text};
-use audit_store::{AuditStore, Query};
+use audit_store::{AuditStore, Durability, Query};
 use crypto::entropy;
 use types::{Action, FrontEnd, NodeId, Principal, Time};
 
@@ -96,7 +96,7 @@ async fn append(store: &AuditStore, index: u64, at: Time, context: [u8; 32]) -> 
     event.source = Some(SocketAddr::from(([10, 0, 3, number], 41_234)));
     event.front_end = Some(FrontEnd::Grpc);
     event.detail = Detail::new().count("version", 1).with("context", DetailValue::Hmac(context));
-    store.append(event).await?;
+    store.append(event, Durability::Synced).await?;
     Ok(())
 }
 

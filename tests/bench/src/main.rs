@@ -117,6 +117,8 @@ enum ChildCommand {
     Traffic(traffic::TrafficArguments),
     /// Flood a running agent with requests for large JWT-SVIDs
     FloodAgent { socket: PathBuf },
+    /// Run a share of the simulated agents of --fleet; reads its commands from stdin
+    FleetGenerator,
 }
 
 /// The sizes and durations of the benchmarks.
@@ -278,6 +280,7 @@ fn main() -> Result<(), BoxError> {
             Some(ChildCommand::Agent { dir, users }) => identities::run_agent(dir, *users).await,
             Some(ChildCommand::File { pass, input, output }) => file::pass(*pass, input, output.as_deref()).await,
             Some(ChildCommand::Traffic(arguments)) => traffic::use_key(arguments).await,
+            Some(ChildCommand::FleetGenerator) => fleet::generator::serve().await,
             Some(ChildCommand::FloodAgent { socket }) => traffic::flood_agent(socket).await,
         }
     });

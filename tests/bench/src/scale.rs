@@ -37,7 +37,7 @@ use crate::{BenchConfig, BoxError};
 
 /// Performance targets for one million keys.
 const PAUSE_MS_MAX: f64 = 50.0;
-const STARTUP_S_MAX: f64 = 5.0;
+const STARTUP_S_MAX: f64 = 2.5;
 const MEMORY_MIB_MAX: f64 = 2_048.0;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
@@ -45,8 +45,13 @@ const NODE: NodeId = NodeId(1);
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Concurrent updates while the snapshot is written.
 const IN_FLIGHT: usize = 16;
+/// How long pauses are still measured after the obsolete snapshot is gone, in measurement windows. A virtual disk can
+/// stall some seconds after blocks were freed.
+const WINDOWS_AFTER_REMOVAL: u32 = 3;
 /// Concurrent updates while the log is being filled.
 const FILL_IN_FLIGHT: usize = 256;
+/// Number of snapshots that a node keeps.
+const RETAINED_SNAPSHOTS: usize = 2;
 /// Bytes that the log adds to each command: the proposal, the Raft log ID, encryption and framing.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
@@ -92,6 +97,8 @@ pub(crate) async fn compare(dir: &Path, keys: usize, bench_config: BenchConfig) 
 
 /// Child process entry point: starts a Raft node from `dir` and reports the time and memory used.
 pub(crate) async fn open(dir: &Path, keys: usize, index: u64, index_offset: u64) -> Result<(), BoxError> {
+    // A node turns huge pages off too.
+    nix::sys::prctl::set_thp_disable(true)?;
     let start = Instant::now();
     let node = LocalNode::new().await?;
     let machine = BenchMachine { index_offset, ..BenchMachine::default() };
@@ -147,16 +154,35 @@ async fn measure_apply_pauses(dir: &Path, keys: usize, bench_config: BenchConfig
         without_snapshot = without_snapshot.max(gap_tracker.longest_ms());
         gap_tracker.reset();
         handle.trigger_snapshot(TIMEOUT).await?;
-        with_snapshot = with_snapshot.max(gap_tracker.longest_ms());
         stop.cancel();
         for task in load {
             task.await??;
         }
+        update_during_removal(&handle, dir, keys, bench_config.window * WINDOWS_AFTER_REMOVAL).await?;
+        with_snapshot = with_snapshot.max(gap_tracker.longest_ms());
     }
     let log_entries = fill_log(&handle, keys).await?;
     let index = handle.state().state.0.index();
     handle.shutdown().await;
     Ok(ApplyPauses { with_snapshot, without_snapshot, log_entries, index, index_offset })
+}
+
+/// Updates keys one at a time until the obsolete snapshot has been gone for `extra`. The node frees a large snapshot
+/// over many seconds, and a pause in that time is also a cost of the snapshot.
+async fn update_during_removal(
+    handle: &RaftHandle<BenchMachine>,
+    dir: &Path,
+    keys: usize,
+    extra: Duration,
+) -> Result<(), BoxError> {
+    let (mut n, mut last_seen) = (0, Instant::now());
+    while last_seen.elapsed() < extra {
+        update_key(handle, keys, &mut n).await?;
+        if std::fs::read_dir(dir.join("raft/snapshots"))?.count() > RETAINED_SNAPSHOTS {
+            last_seen = Instant::now();
+        }
+    }
+    Ok(())
 }
 
 /// Fills the log up to the size that triggers a snapshot. Returns the number of updates written.
@@ -323,7 +349,7 @@ impl Machine for BenchMachine {
     }
 }
 
-/// AES-256-GCM with random nonces, which is safe because one process writes only a few thousand records.
+/// AES-256-GCM with random nonces, which is safe because one process writes far fewer than 2^32 records.
 struct BenchCipher(Key);
 
 impl RecordCipher for BenchCipher {

@@ -20,7 +20,7 @@ use crate::report::{Row, median};
 use crate::{BenchConfig, BoxError};
 
 /// Performance target for 100,000 keys.
-const SERVING_S_MAX: f64 = 2.0;
+const SERVING_S_MAX: f64 = 0.8;
 /// Concurrent `CreateKey` calls, spread over `CONNECTIONS` connections.
 const IN_FLIGHT: usize = 256;
 const CONNECTIONS: usize = 8;

@@ -9,7 +9,7 @@ use crate::files::RustFile;
 
 /// Files that may contain `unsafe`: locked memory, and calls into AWS-LC.
 const UNSAFE_ALLOWED_FILES: [&str; 3] =
-    ["common/crypto/src/locked.rs", "common/crypto/src/hpke/aws_lc.rs", "common/crypto/src/xchacha.rs"];
+    ["common/crypto/src/locked.rs", "common/crypto/src/aws_lc.rs", "common/crypto/src/xchacha.rs"];
 
 /// Directories where a sleep models a duration: the simulation's time is not real, and benchmarks pace their load.
 const MODELED_TIME_DIRS: [&str; 2] = ["tests/sim-raft/", "tests/bench/"];

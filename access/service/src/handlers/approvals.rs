@@ -2,7 +2,7 @@
 
 use audit::Detail;
 use kernel::common::etag::etag;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::node::unsealed::effective_time;
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::Mutation;
@@ -38,10 +38,6 @@ fn is_hidden(state: &State, id: Revision, caller: &Caller) -> bool {
 impl Mutation<AccessFeature> for wire::ApproveRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (spki, signature) = (self.spki.clone(), self.signature.clone());
         Ok(Command::Approval(ApprovalCommand::Approve { approval: parse_name(&self.name)?, spki, signature }))
@@ -54,10 +50,6 @@ impl Mutation<AccessFeature> for wire::ApproveRequest {
 
 impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     /// A caller that may request approval may also withdraw its request.
     fn accesses(&self, state: &State, caller: &Caller, target: &Target) -> Vec<Access> {
@@ -81,10 +73,6 @@ impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
 impl Mutation<AccessFeature> for wire::SetApprovalRulesRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let missing = || Refusal::invalid("`rules` is missing: specify how many approvals a change requires");
         let rules = self.rules.as_ref().ok_or_else(missing)?;
@@ -101,10 +89,6 @@ impl Mutation<AccessFeature> for wire::SetApprovalRulesRequest {
 }
 
 impl Query<AccessFeature> for wire::GetApprovalRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     /// A caller that may request approval may also read its own requests.
     fn fallback_actions(&self) -> &'static [Action] {
         &[Action::CreateApproval]
@@ -127,10 +111,6 @@ impl Query<AccessFeature> for wire::GetApprovalRequest {
 }
 
 impl Query<AccessFeature> for wire::ListApprovalsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(
         self,
         context: &query::QueryContext<'_>,
@@ -153,10 +133,6 @@ impl Query<AccessFeature> for wire::ListApprovalsRequest {
 }
 
 impl Query<AccessFeature> for wire::GetApprovalRulesRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ApprovalRules, Detail), Refusal> {
         Ok((rules(&context.state), Detail::new()))
     }

@@ -84,10 +84,6 @@ impl Mutation<AccessFeature> for wire::DeleteGroupRequest {
         check_may_change(context, &name)?;
         context.require_etag(&self.etag, Command::Group(GroupCommand::Delete { name }))
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::DeleteGroupResponse, Refusal> {
-        Ok(wire::DeleteGroupResponse {})
-    }
 }
 
 impl Query<AccessFeature> for wire::GetGroupRequest {
@@ -101,10 +97,6 @@ impl Query<AccessFeature> for wire::GetGroupRequest {
 }
 
 impl Query<AccessFeature> for wire::ListGroupsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListGroupsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| GroupName::parse(text).ok())?;
         let size = page::size(self.page_size)?;

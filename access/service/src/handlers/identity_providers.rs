@@ -6,7 +6,6 @@ use audit::Detail;
 use ca::attest::TokenIssuer;
 use kernel::common::etag::etag;
 use kernel::common::resource_name;
-use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext};
@@ -71,21 +70,9 @@ impl Mutation<AccessFeature> for wire::DeleteIdentityProviderRequest {
         let name = resource_name::identity_provider(&self.name)?;
         context.require_etag(&self.etag, Command::IdentityProvider(IdentityProviderCommand::Delete { name }))
     }
-
-    fn response(
-        &self,
-        _context: &MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::DeleteIdentityProviderResponse, Refusal> {
-        Ok(wire::DeleteIdentityProviderResponse {})
-    }
 }
 
 impl Query<AccessFeature> for wire::ListIdentityProvidersRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(
         self,
         context: &QueryContext<'_>,

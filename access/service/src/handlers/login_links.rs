@@ -15,7 +15,6 @@ use kernel::pipeline::context::{RequestContext, Response};
 use kernel::pipeline::mutation;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::operation::CustomRequest;
-use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use kernel::wire::time;
 use proto::access::v1 as wire;
@@ -52,10 +51,6 @@ impl CustomRequest<AccessFeature> for wire::CreateLoginLinkRequest {
 
 impl Mutation<AccessFeature> for wire::CreateLoginLinkRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn settings(&self, _state: &State) -> policy::Settings {
         policy::Settings { ttl: session_ttl(self).ok(), ..policy::Settings::default() }
@@ -103,10 +98,6 @@ impl Mutation<AccessFeature> for wire::RedeemLoginLinkRequest {
             return Err(rejected());
         }
         Ok(Caller::for_login_link(id, &row.grant, credentials))
-    }
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {

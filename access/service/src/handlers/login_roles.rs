@@ -12,6 +12,7 @@ use kernel::keystore::key_sets::ClusterKeys;
 use kernel::keystore::keyring::Keyring;
 use kernel::node::unsealed::{StateView, effective_time};
 use kernel::pipeline::authn::{Caller, Credentials, check_unexpired};
+use kernel::pipeline::bearer::certificate_id;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
@@ -22,8 +23,8 @@ use proto::access::v1 as wire;
 use state::rows::{LoginJwts, LoginMethod, LoginRole, LoginRoleSettings};
 use state::{AccessTokenCommand, Command, LoginRoleCommand, Reply, State, TokenGrant, TokenOrigin};
 use types::limits::{
-    LOGIN_ROLE_MAX_TTL_DEFAULT, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_SECRET_TTL_DEFAULT,
-    LOGIN_TTL_DEFAULT, SECRET_ID_PAIRS_MIN,
+    CLIENT_CERTIFICATE_TTL_MAX, LOGIN_ROLE_MAX_TTL_DEFAULT, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX,
+    LOGIN_SECRET_TTL_DEFAULT, LOGIN_TTL_DEFAULT, SECRET_ID_PAIRS_MIN,
 };
 use types::{Authentication, LoginRoleName, Millis, Principal, Reason, Refusal, ResourceKind, SpiffeId, Time, TokenId};
 use zeroize::Zeroizing;
@@ -75,17 +76,9 @@ impl Mutation<AccessFeature> for wire::DeleteLoginRoleRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         context.require_etag(&self.etag, LoginRoleCommand::Delete { name: parse_name(&self.name)? }.into())
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteLoginRoleResponse {})
-    }
 }
 
 impl Query<AccessFeature> for wire::ListLoginRolesRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListLoginRolesResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| LoginRoleName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
@@ -115,6 +108,9 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (state, name, is_imported) = (context.state, parse_name(&self.name)?, !self.secret_id.is_empty());
         let (role, principal) = find(state, &name)?;
+        if !self.certificate.is_empty() {
+            return certificate_command(self, principal, effective_time(state));
+        }
         let period = self.period.as_ref().map(|period| time::parse_duration("period", period)).transpose()?;
         if period
             .is_some_and(|period| self.ttl.is_some() || !(Millis::from_secs(1)..=LOGIN_ROLE_TTL_MAX).contains(&period))
@@ -157,7 +153,10 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        let (id, secret, expires) = if self.fixed_token {
+        let (id, secret, expires) = if !self.certificate.is_empty() {
+            let id = certificate_id(&sha256(&self.certificate));
+            (id, String::new(), reveal(context, id, true)?.1.expires)
+        } else if self.fixed_token {
             let id = derive_id(context);
             let (token, grant) = reveal(context, id, self.validate_only)?;
             (id, token, grant.expires)
@@ -193,10 +192,6 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
         Some(self.jwt.as_str()).filter(|jwt| !jwt.is_empty())
     }
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         // The role, the identity provider or the secret ID may have changed since the caller was authenticated.
         let VerifiedLogin { settings, principal, origin, expires, .. } =
@@ -214,6 +209,24 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
         let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());
         Ok(wire::LoginResponse { token, name: token_name(id), expire_time, principal })
     }
+}
+
+/// Builds the command that accepts the request's certificate as `principal`.
+fn certificate_command(
+    request: &wire::CreateLoginSecretRequest,
+    principal: Principal,
+    now: Time,
+) -> Result<Command, Refusal> {
+    if request.fixed_token || !request.secret_id.is_empty() || request.period.is_some() {
+        return Err(Refusal::invalid("`certificate` is not allowed with `fixed_token`, `secret_id` or `period`"));
+    }
+    let validity = ca::keys::validity(&request.certificate)
+        .map_err(|_| Refusal::invalid("`certificate` must be one X.509 certificate in DER"))?;
+    let ttl = parse_ttl(request.ttl.as_ref(), CLIENT_CERTIFICATE_TTL_MAX, CLIENT_CERTIFICATE_TTL_MAX)?;
+    let (secret_hash, expires) = (sha256(&request.certificate), validity.end.min(now.after(ttl)));
+    let (authentication, origin) = (Authentication::login_role(), TokenOrigin::Certificate);
+    let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
+    Ok(AccessTokenCommand::Create { id: certificate_id(&secret_hash), token }.into())
 }
 
 /// Verifies a login. Only the error's audit note says why it is rejected.

@@ -175,10 +175,6 @@ impl Query<AccessFeature> for wire::GetNamespaceRequest {
 }
 
 impl Query<AccessFeature> for wire::ListNamespacesRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(
         self,
         context: &query::QueryContext<'_>,

@@ -2,7 +2,7 @@
 
 use audit::Detail;
 use kernel::common::resource_name;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::node::unsealed::effective_time;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::Query;
@@ -159,10 +159,6 @@ impl Mutation<AccessFeature> for wire::RenewOperatorRequest {
 }
 
 impl Query<AccessFeature> for wire::ListOperatorsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(
         self,
         context: &query::QueryContext<'_>,

@@ -77,10 +77,6 @@ impl Mutation<AccessFeature> for wire::RevokeRoleRequest {
         check_may_change(context, &binding)?;
         Ok(Command::Role(RoleCommand::Revoke(binding)))
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::RevokeRoleResponse, Refusal> {
-        Ok(wire::RevokeRoleResponse {})
-    }
 }
 
 impl Query<AccessFeature> for wire::ListBindingsRequest {

@@ -100,10 +100,6 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
         Some(&self.id_token)
     }
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         // The identity provider may have changed since the caller was authenticated.
         let user_info = context.caller.user_info.as_deref();
@@ -125,10 +121,6 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
 impl Mutation<AccessFeature> for wire::LogoutRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     /// Revoking an evictable token invalidates no other caller's proposal.
     fn revokes_without_role(&self, state: &State, caller: &Caller) -> bool {
         caller.token.and_then(|id| state.access_token(&id)).is_none_or(|row| !row.is_evictable())
@@ -141,18 +133,10 @@ impl Mutation<AccessFeature> for wire::LogoutRequest {
         })?;
         Ok(Command::AccessToken(AccessTokenCommand::Logout { id }))
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LogoutResponse, Refusal> {
-        Ok(wire::LogoutResponse {})
-    }
 }
 
 impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn settings(&self, _state: &State) -> policy::Settings {
         let ttl = access_token_ttls(self).ok().map(|(ttl, max_ttl)| max_ttl.unwrap_or(ttl));
@@ -188,10 +172,6 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
 }
 
 impl Query<AccessFeature> for wire::CreateAwsCredentialsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         let settings = policy::Settings { ttl: aws_credentials_ttl(self).ok(), ..policy::Settings::default() };
         vec![Access::new(Self::ACTION, target).with_settings(settings)]
@@ -237,10 +217,6 @@ impl Query<AccessFeature> for wire::CreateAwsCredentialsRequest {
 
 impl Mutation<AccessFeature> for wire::RenewAccessTokenRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     /// Some programs renew before every call. A periodic token gets at most 100 log entries in a period, or one a
     /// minute if that is more.
@@ -302,10 +278,6 @@ impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
 }
 
 impl Query<AccessFeature> for wire::ListAccessTokensRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListAccessTokensResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, TokenId::from_hex)?;
         let size = page::size(self.page_size)?;
@@ -321,10 +293,6 @@ impl Query<AccessFeature> for wire::ListAccessTokensRequest {
 
 impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         // The values are not repeated in the errors: one may be the secret token, passed by mistake.

@@ -6,9 +6,7 @@ use ::audit::{GapCause, Hash, Head, LogName};
 use futures::future::try_join_all;
 use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use kernel::node::{Node, audit_logs};
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
-use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::audit::v1 as wire;
 use proto::member::v1::AuditRange;
@@ -20,10 +18,6 @@ use crate::{AuditFeature, wire as audit};
 
 impl Mutation<AuditFeature> for wire::AcceptGapRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let (log, state) = (LogName::Node(NodeId(self.node)), unsealed.state());

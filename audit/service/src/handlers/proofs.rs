@@ -6,12 +6,10 @@ use std::time::Duration;
 use ::audit::manifest::{Manifest, Part};
 use ::audit::{Chunk, Detail, Hash, LogName, Record};
 use audit_store::{InclusionProof, ReadError};
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{UnsealedNode, effective_time};
 use kernel::node::{audit_logs, audit_placement, audit_signer};
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::pipeline::relay::{RelayedQuery, SLOW_RELAY_TIMEOUT};
-use kernel::pipeline::target::Target;
 use kernel::wire::page;
 use proto::audit::v1 as wire;
 use types::{NodeId, Reason, Refusal, limits};
@@ -23,10 +21,6 @@ const CHUNK_BYTES: usize = limits::MESSAGE_BYTES_MAX / 2;
 
 impl Query<AuditFeature> for wire::GetHeadsRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GetHeadsResponse, Detail), Refusal> {
         let unsealed = context.unsealed;
@@ -76,10 +70,6 @@ impl RelayedQuery<AuditFeature> for wire::ListRecordsRequest {
 impl Query<AuditFeature> for wire::ListRecordsRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
 
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListRecordsResponse, Detail), Refusal> {
         let log = find_log(context, &self.log, 0).await?;
         let size = page::size(self.page_size)?;
@@ -103,10 +93,6 @@ impl RelayedQuery<AuditFeature> for wire::ReadLeavesRequest {
 
 impl Query<AuditFeature> for wire::ReadLeavesRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ReadLeavesResponse, Detail), Refusal> {
         let log = find_log(context, &self.log, self.end_index).await?;
@@ -149,10 +135,6 @@ impl RelayedQuery<AuditFeature> for wire::GetInclusionProofRequest {
 impl Query<AuditFeature> for wire::GetInclusionProofRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
 
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::InclusionProof, Detail), Refusal> {
         let (log, index) = (find_log(context, &self.log, self.log_size).await?, self.index);
         let Some(InclusionProof { leaf, path }) = context.unsealed.audit.prove(log, index, self.log_size).await? else {
@@ -177,10 +159,6 @@ impl RelayedQuery<AuditFeature> for wire::GetConsistencyProofRequest {
 
 impl Query<AuditFeature> for wire::GetConsistencyProofRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ConsistencyProof, Detail), Refusal> {
         let (log, old, new) = (find_log(context, &self.log, self.new_size).await?, self.old_size, self.new_size);

@@ -5,7 +5,7 @@ use std::io;
 use types::limits::AUDIT_SEGMENT_BYTES_MAX;
 
 use super::*;
-use crate::disk::LogFile;
+use crate::disk::{LogFile, SyncFn};
 
 /// A real disk that skips syncs. Recovery does not depend on them, and thousands of syncs would be slow.
 struct NoSyncDisk;
@@ -33,8 +33,8 @@ impl LogFile for NoSyncFile {
         io::Write::write_all(&mut self.0, bytes)
     }
 
-    fn sync(&mut self) -> io::Result<()> {
-        Ok(())
+    fn sync_fn(&self) -> SyncFn {
+        Arc::new(|| Ok(()))
     }
 
     fn truncate(&mut self, len: u64) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! Tests disk failures and the batching of syncs.
+//! Tests disk failures, the batching of syncs, and deferred syncs.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,7 +7,10 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::*;
-use crate::disk::LogFile;
+use crate::Durability::Written;
+use crate::disk::{LogFile, SyncFn};
+use crate::frame::{CHAIN_BYTES, FRAME_HEADER_BYTES};
+use crate::syncer::UNSYNCED_BYTES_MAX;
 
 /// Wraps the real disk to count syncs, inject failures and block syncs.
 #[derive(Default)]
@@ -83,14 +86,17 @@ impl LogFile for FaultyFile {
         self.file.append(bytes)
     }
 
-    fn sync(&mut self) -> io::Result<()> {
-        self.plan.syncs_started.fetch_add(1, Ordering::SeqCst);
-        self.plan.released.wait_while(&mut self.plan.blocked.lock(), |blocked| *blocked);
-        self.syncs.fetch_add(1, Ordering::SeqCst);
-        if take_failure(&self.plan.sync_failures) {
-            return Err(io::Error::other("injected"));
-        }
-        self.file.sync()
+    fn sync_fn(&self) -> SyncFn {
+        let (sync, syncs, plan) = (self.file.sync_fn(), self.syncs.clone(), self.plan.clone());
+        Arc::new(move || {
+            plan.syncs_started.fetch_add(1, Ordering::SeqCst);
+            plan.released.wait_while(&mut plan.blocked.lock(), |blocked| *blocked);
+            syncs.fetch_add(1, Ordering::SeqCst);
+            if take_failure(&plan.sync_failures) {
+                return Err(io::Error::other("injected"));
+            }
+            sync()
+        })
     }
 
     fn truncate(&mut self, len: u64) -> io::Result<()> {
@@ -117,7 +123,7 @@ async fn records_share_sync_and_are_acknowledged_after() {
     let append = |n| {
         let (store, acknowledged) = (store.clone(), acknowledged.clone());
         tokio::spawn(async move {
-            let position = store.append(event(n)).await.expect("recorded");
+            let position = store.append(event(n), Synced).await.expect("recorded");
             acknowledged.fetch_add(1, Ordering::SeqCst);
             position.index
         })
@@ -151,7 +157,7 @@ async fn writer_waits_for_half_of_its_recent_callers() {
         (options.disk, options.group_wait_max) = (disk, Duration::MAX);
     });
     let store = store.expect("opens");
-    let submit = async || store.shared.own.append_event(Box::new(event(0))).await.expect("queue has capacity");
+    let submit = async || store.shared.own.append_event(Box::new(event(0)), Synced).await.expect("queue has capacity");
     let syncs_started = plan.syncs_started.load(Ordering::SeqCst);
     plan.block_syncs();
     let mut receipts = vec![submit().await];
@@ -186,12 +192,12 @@ async fn nothing_is_acknowledged_after_failed_sync() {
     fill(&store, 0, 3).await;
     assert!(!store.has_failed());
     plan.sync_failures.store(1, Ordering::SeqCst);
-    let error = store.append(event(3)).await.expect_err("the sync failed");
+    let error = store.append(event(3), Synced).await.expect_err("the sync failed");
     assert!(error.reason.contains("sync failed: injected"), "{error}");
     assert!(store.has_failed());
     // The disk works again, but the failed sync may have lost data, so the log stays disabled until restart.
     for n in 3..6 {
-        store.append(event(n)).await.expect_err("still refused");
+        store.append(event(n), Synced).await.expect_err("still refused");
     }
     assert_eq!(store.head(LOG).map(|head| head.size), Some(3), "the head covers only durable records");
     assert_eq!(store.records(LOG, 0, 10).await.expect("reads").len(), 3, "only durable records are readable");
@@ -222,7 +228,7 @@ async fn full_disk_fails_writes_then_recovers() {
     assert_eq!(store.reserve_left_bytes(), RESERVE_BYTES / 2, "part of the reserve was released");
     plan.write_failures.store(3, Ordering::SeqCst);
     for _ in 0..2 {
-        let error = store.append(event(9)).await.expect_err("disk is full");
+        let error = store.append(event(9), Synced).await.expect_err("disk is full");
         assert!(error.reason.contains("write failed"), "{error}");
     }
     assert_eq!(store.reserve_left_bytes(), 0, "the reserve is exhausted before a write is refused");
@@ -241,8 +247,8 @@ async fn failed_truncation_disables_log() {
     // If the truncation fails, the reserve is not used.
     plan.write_failures.store(1, Ordering::SeqCst);
     plan.truncate_failures.store(1, Ordering::SeqCst);
-    store.append(event(3)).await.expect_err("write and truncation fail");
-    store.append(event(3)).await.expect_err("the log is disabled");
+    store.append(event(3), Synced).await.expect_err("write and truncation fail");
+    store.append(event(3), Synced).await.expect_err("the log is disabled");
     let head = store.head(LOG).expect("should be present");
     drop(store);
     let store = open(dir.path(), &[head]).expect("the partial write is truncated at the next start");
@@ -264,6 +270,143 @@ async fn failed_rotation_continues_in_current_segment() {
     assert_eq!(open_small(dir.path(), &[head], 1_000).expect("opens").head(LOG), Some(head));
 }
 
+/// Opens a store whose syncs are blocked, with three durable records.
+async fn open_blocked(dir: &Path, unsynced_age_max: Duration) -> (AuditStore, Arc<FaultPlan>) {
+    let disk = FaultyDisk::default();
+    let (plan, disk) = (disk.plan.clone(), Arc::new(disk) as Arc<dyn Disk>);
+    let store = AuditStore::open_with(dir, NODE, &[], Some(RESERVE_BYTES), |options| {
+        (options.disk, options.unsynced_age_max) = (disk, unsynced_age_max);
+    });
+    let store = store.expect("opens");
+    fill(&store, 0, 3).await;
+    plan.block_syncs();
+    (store, plan)
+}
+
+async fn fill_deferred(store: &AuditStore, indexes: std::ops::Range<u64>) {
+    for n in indexes {
+        assert_eq!(store.append(event(n), Written).await.expect("written").index, n);
+    }
+}
+
+fn marker(dir: &Path) -> std::path::PathBuf {
+    dir.join("node-1/unsynced")
+}
+
+/// Returns the position of record `index` in the first segment, if it has been written.
+fn find_record(dir: &Path, index: u64) -> Option<usize> {
+    let (bytes, field) = (std::fs::read(&files(dir)[0]).expect("reads"), format!("\"index\":{index},"));
+    bytes.windows(field.len()).position(|window| window == field.as_bytes())
+}
+
+/// Copies the log's files, as a killed process would leave them.
+fn copy_files(dir: &Path) -> tempfile::TempDir {
+    let copy = tempfile::tempdir().expect("temp dir");
+    std::fs::create_dir(copy.path().join("node-1")).expect("creates");
+    for file in files(dir) {
+        std::fs::copy(&file, copy.path().join(file.strip_prefix(dir).expect("in the directory"))).expect("copies");
+    }
+    copy
+}
+
+#[tokio::test]
+async fn deferred_records_are_acknowledged_but_hidden_until_synced() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, plan) = open_blocked(dir.path(), Duration::MAX).await;
+    fill_deferred(&store, 3..6).await;
+    // A failed write must not truncate the unsynced records before it.
+    plan.write_failures.store(1, Ordering::SeqCst);
+    fill_deferred(&store, 6..9).await;
+    let visible = (
+        store.head(LOG).map(|head| head.size),
+        store.records(LOG, 0, 10).await.expect("reads").len(),
+        store.search(crate::Query::default(), 10, None).await.expect("searches").records.len(),
+        store.prove_consistency(LOG, 3, 4).await.expect("reads"),
+    );
+    plan.unblock_syncs();
+    assert_eq!(visible, (Some(3), 3, 3, None));
+    store.subscribe(LOG).expect("exists").wait_for(|tree| tree.size() == 9).await.expect("is synced unasked");
+    fill_deferred(&store, 9..10).await;
+    store.sync().await.expect("syncs");
+    assert!(store.sync_lag().is_zero());
+    assert_eq!(verify(&store, LOG, Vec::new()).await.expect("reads").head.size, 10);
+    fill_deferred(&store, 10..11).await;
+    drop(store);
+    let store = open(dir.path(), &[]).expect("opens");
+    assert_eq!((store.head(LOG).map(|head| head.size), store.possible_loss()), (Some(11), None));
+}
+
+#[tokio::test]
+async fn deferred_records_span_segments() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let store = open_small(dir.path(), &[], 1_000).expect("opens");
+    fill_deferred(&store, 0..40).await;
+    fill(&store, 40, 1).await;
+    let report = verify(&store, LOG, Vec::new()).await.expect("reads");
+    assert!(report.is_valid() && report.head.size == 41 && files(dir.path()).len() > 4);
+    drop(store);
+    open_small(dir.path(), &[report.head], 1_000).expect("opens");
+}
+
+#[tokio::test]
+async fn power_cut_is_reported_and_process_crash_is_not() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, plan) = open_blocked(dir.path(), Duration::MAX).await;
+    fill_deferred(&store, 3..9).await;
+    let (crashed, cut, head) = (copy_files(dir.path()), copy_files(dir.path()), store.head(LOG).expect("exists"));
+    plan.unblock_syncs();
+
+    // Only on ext4 and XFS can the store tell that the kernel has kept the records.
+    let expected = crate::marker::cache_id(crashed.path()).is_none().then_some(9);
+    let store = open(crashed.path(), &[head]).expect("opens");
+    assert_eq!((store.head(LOG).map(|head| head.size), store.possible_loss()), (Some(9), expected));
+
+    // The disk lost record 4 but kept later ones, which must not look like corruption.
+    let (segment, offset) = (&files(cut.path())[0], find_record(cut.path(), 4).expect("written"));
+    let mut bytes = std::fs::read(segment).expect("reads");
+    bytes[offset..offset + 20].fill(0);
+    std::fs::write(segment, bytes).expect("writes");
+    std::fs::write(marker(cut.path()), "another boot").expect("writes");
+    for size in [4, 5] {
+        let store = open(cut.path(), &[head]).expect("opens");
+        assert_eq!(store.possible_loss(), Some(4), "the loss is remembered until it is cleared");
+        fill_deferred(&store, size..size + 1).await;
+        assert_eq!(store.head(LOG).map(|head| head.size), Some(size + 1), "no sync is deferred meanwhile");
+    }
+    open(cut.path(), &[head]).expect("opens").clear_possible_loss().await;
+    assert_eq!(open(cut.path(), &[head]).expect("opens").possible_loss(), None);
+}
+
+#[tokio::test]
+async fn stalled_sync_makes_calls_wait_and_its_failure_is_reported() {
+    let frame_bytes = |n| (FRAME_HEADER_BYTES + event(n).into_record(LOG, n).to_leaf().len() + CHAIN_BYTES) as u64;
+    let mut bytes = 0;
+    let first_beyond_limit = (3..u64::MAX).find(|n| {
+        bytes += frame_bytes(*n);
+        bytes > UNSYNCED_BYTES_MAX
+    });
+    for (age_max, waiting) in [(Duration::ZERO, 4), (Duration::MAX, first_beyond_limit.expect("exists"))] {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let (store, plan) = open_blocked(dir.path(), age_max).await;
+        fill_deferred(&store, 3..waiting).await;
+        let receipt = store.shared.own.append_event(Box::new(event(waiting)), Written).await.expect("queued");
+        while find_record(dir.path(), waiting).is_none() {
+            tokio::task::yield_now().await;
+        }
+        plan.sync_failures.store(1, Ordering::SeqCst);
+        plan.unblock_syncs();
+        receipt.recorded().await.expect_err("the record waited for the sync, which failed");
+        store.append(event(0), Written).await.expect_err("the log is disabled");
+        store.sync().await.expect_err("the records will never be durable");
+        assert!(store.has_failed() && store.head(LOG).is_some_and(|head| head.size == 3));
+        while store.sync_lag().is_zero() {
+            tokio::task::yield_now().await;
+        }
+        drop(store);
+        assert!(open(dir.path(), &[]).expect("opens").possible_loss().is_some());
+    }
+}
+
 /// `make test-ignored` provides the file system.
 #[tokio::test]
 #[ignore = "needs a file system of 4 MiB, mounted at CHANCERY_SMALL_DISK"]
@@ -276,14 +419,14 @@ async fn real_full_disk_exhausts_reserve_then_recovers() {
     assert_eq!(store.reserve_left_bytes(), RESERVE_BYTES);
     let long = Text::sanitize(&"x".repeat(2_000));
     let mut recorded = 0;
-    while store.append(Event { resource: long.clone(), ..event(0) }).await.is_ok() {
+    while store.append(Event { resource: long.clone(), ..event(0) }, Synced).await.is_ok() {
         recorded += 1;
         assert!(recorded < 4_000, "the disk never filled up");
     }
     assert_eq!(store.reserve_left_bytes(), 0, "the reserve is exhausted before a write is refused");
     assert!(recorded * 2_000 > RESERVE_BYTES, "only {recorded} records were written");
     std::fs::remove_file(filler).expect("frees space");
-    store.append(event(0)).await.expect("the log recovers without a restart");
+    store.append(event(0), Synced).await.expect("the log recovers without a restart");
     let head = store.head(LOG).expect("should be present");
     assert_eq!(head.size, recorded + 1);
     assert!(verify(&store, LOG, Vec::new()).await.expect("reads").is_valid());

@@ -13,6 +13,7 @@ use audit::verify::Verifier;
 use audit::{Event, Head, LogName, Report, Text};
 use types::{Action, NodeId, OperatorName, Principal, Time};
 
+use crate::Durability::Synced;
 use crate::disk::{Disk, RealDisk};
 use crate::{AuditStore, OpenError, ReadError};
 
@@ -66,7 +67,7 @@ async fn verify(store: &AuditStore, log: LogName, mut heads: Vec<Head>) -> Resul
 /// Appends `count` events sequentially, starting at index `from`.
 async fn fill(store: &AuditStore, from: u64, count: u64) {
     for n in from..from + count {
-        let position = store.append(event(n)).await.expect("recorded");
+        let position = store.append(event(n), Synced).await.expect("recorded");
         assert_eq!((position.log, position.index), (LOG, n));
     }
 }

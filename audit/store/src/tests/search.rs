@@ -45,7 +45,7 @@ async fn populated_store(dir: &Path) -> AuditStore {
         if n == COMPRESSED {
             store.shared.own.rotate(audit::Frontier::new()).await.expect("rotates");
         }
-        receipts.push(store.shared.own.append_event(Box::new(mixed_event(n))).await.expect("queued"));
+        receipts.push(store.shared.own.append_event(Box::new(mixed_event(n)), Synced).await.expect("queued"));
     }
     for receipt in receipts {
         receipt.recorded().await.expect("recorded");
@@ -232,7 +232,7 @@ async fn page_token_is_bound_to_query() {
     let behind = open(empty_dir.path(), &[]).expect("opens").search(query.clone(), 10, Some(token.clone())).await;
     assert!(matches!(behind, Err(ReadError::BehindPageToken(_))), "a node that lacks records must not skip them");
     // Records appended between two pages do not shift the later pages.
-    store.append(mixed_event(COUNT)).await.expect("recorded");
+    store.append(mixed_event(COUNT), Synced).await.expect("recorded");
     let second = store.search(query.clone(), 10, Some(token)).await.expect("searches").records;
     assert_eq!(second, expected(&query)[10..20]);
     let unknown = Query { log: Some(LogName::Node(NodeId(9))), ..query };

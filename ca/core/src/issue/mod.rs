@@ -23,9 +23,6 @@ use crate::{Authority, AuthorityState, CaError, DnsName, Identity, RequestedKey,
 
 pub use api_root::{API_ROOT_NOT_AFTER, ApiRootIssuer, generate_api_root};
 
-/// One in this many SVID signatures, chosen at random, is verified after signing to detect faulty hardware. Verifying
-/// is a third of the cost of issuing an SVID, so the others are left to the recipient (ADR 0017).
-const SIGNATURES_PER_CHECK: u8 = 32;
 /// Maximum length of a common name (`ub-common-name` in RFC 5280 appendix A.1).
 const COMMON_NAME_MAX: usize = 64;
 
@@ -204,7 +201,7 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
         // Some servers, such as PostgreSQL, identify a client only by its common name.
         let name = identity.dns_names.first().map(DnsName::as_str).filter(|name| name.len() <= COMMON_NAME_MAX);
         spec.subject = der::name(agent.into_iter().chain(name.map(|name| (attribute::COMMON_NAME, UTF8_STRING, name))));
-        self.sign(&spec, serial.as_bytes().first().is_some_and(|random| random % SIGNATURES_PER_CHECK == 0))
+        self.sign(&spec, serial.is_sampled())
     }
 
     /// Issues a server certificate for a node's identity key, with the names that clients connect to and optionally a

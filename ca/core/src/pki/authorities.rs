@@ -67,7 +67,8 @@ impl Chain {
             urls,
             ..CertificateSpec::ca(&authority_key, serial, own.not_before..own.not_after, own.subject, 0)
         };
-        Ok(self.sign(&spec, key)?.into_der())
+        let chain = self.parse().map_err(|refusal| CaError::Parse(refusal.message))?;
+        Ok(super::chain::sign(&chain, &spec, key, true)?.into_der())
     }
 
     /// Returns true if the name constraints allow names under a DNS suffix.

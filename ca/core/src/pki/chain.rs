@@ -4,12 +4,13 @@ use serde::{Deserialize, Serialize};
 use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_CHAIN_BYTES_MAX};
 use types::{Cause, Reason, Refusal, Time};
 
+use super::key::UnverifiedSigner;
 use super::path::{self, CaCertificate};
 use super::{CertificateName, IssuerKey, Profile, Subject, Usage, der};
-use crate::CaError;
 use crate::lint::LintedCertificate;
 use crate::parsed::ParsedCertificate;
 use crate::spec::CertificateSpec;
+use crate::{CaError, Signer};
 
 /// A certificate issuer's CA certificate, followed by the certificates above it up to a self-signed root.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -131,17 +132,7 @@ impl Chain {
     /// # Errors
     /// Returns `PermissionDenied` with the name and the certificate that forbids it.
     pub fn check_names(&self, names: &[CertificateName]) -> Result<(), Refusal> {
-        for certificate in self.parse()? {
-            if let Some(name) = names.iter().find(|name| !certificate.constraints.allows(name)) {
-                let message = format!(
-                    "cannot issue `{name}`: the name constraints of {} forbid it ({}); use another name",
-                    certificate.label(),
-                    certificate.constraints
-                );
-                return Err(Refusal::new(Reason::PermissionDenied, message).with_cause(Cause::NameNotAllowed));
-            }
-        }
-        Ok(())
+        check_names(&self.parse()?, names)
     }
 
     /// Checks that the chain allows the profile's usages, DNS suffixes and IP ranges. A part of a suffix or range may
@@ -150,8 +141,9 @@ impl Chain {
     /// # Errors
     /// Returns `InvalidArgument` with the setting and the certificate that forbids it.
     pub fn check_profile(&self, profile: &Profile) -> Result<(), Refusal> {
-        self.check_purposes(profile)?;
-        self.check_subject(profile)?;
+        let chain = self.parse()?;
+        check_purposes(&chain, profile)?;
+        check_subject(&chain, profile)?;
         if let Some((ca, limit)) = profile.subordinate.as_ref().zip(self.path_length())
             && limit <= u32::from(ca.path_length)
         {
@@ -160,7 +152,7 @@ impl Chain {
                  the issuer with a higher `--path-length`"
             )));
         }
-        for certificate in self.parse()? {
+        for certificate in chain {
             let constraints = &certificate.constraints;
             let suffix = profile.dns_suffixes.iter().find(|suffix| !constraints.allows_suffix(suffix));
             let range = profile.ip_ranges.iter().find(|range| !range.is_any() && !constraints.allows_range(range.0));
@@ -175,57 +167,6 @@ impl Chain {
         Ok(())
     }
 
-    /// Checks that the directory name constraints allow the profile's subject, if it has one.
-    pub(super) fn check_subject(&self, profile: &Profile) -> Result<(), Refusal> {
-        let subject = Subject::parse_for_profile(&profile.subject)?;
-        for certificate in self.parse()?.iter().filter(|_| !subject.is_empty()) {
-            if !certificate.constraints.allows_subject(&subject.to_der()) {
-                return Err(Refusal::invalid(format!(
-                    "the name constraints of {} do not allow the subject `{subject}`: change it in the profile",
-                    certificate.label()
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks that the chain allows the profile's usages, both those with a name and those with only an OID.
-    pub(super) fn check_purposes(&self, profile: &Profile) -> Result<(), Refusal> {
-        self.check_usages(&profile.usages)?;
-        for certificate in self.parse()?.iter().filter(|_| !profile.usage_oids.is_empty()) {
-            let Some(allowed) = ParsedCertificate::from_x509(&certificate.x509).0.purposes else { continue };
-            let is_allowed = |oid: &&String| super::profile::encode_oid(oid).is_some_and(|oid| allowed.contains(&oid));
-            if let Some(oid) = profile.usage_oids.iter().find(|oid| !is_allowed(oid)) {
-                let label = certificate.label();
-                return Err(Refusal::invalid(format!(
-                    "{label} does not allow the usage {oid}: remove it from the profile"
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    fn check_usages(&self, usages: &[Usage]) -> Result<(), Refusal> {
-        for certificate in self.parse()? {
-            if let Some(usage) = usages.iter().find(|usage| !certificate.usages.contains(usage)) {
-                return Err(Refusal::invalid(format!(
-                    "the extended key usage of {} does not allow {usage} certificates: remove that usage from the \
-                     profile, or get a CA certificate that allows it",
-                    certificate.label()
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// Signs and lints a certificate under this chain. The caller has checked its names and usages against the chain.
-    pub(crate) fn sign(&self, spec: &CertificateSpec<'_>, key: &IssuerKey) -> Result<LintedCertificate, CaError> {
-        // Validation accepts an issuer with a malformed extension that restricts nothing.
-        let (issuer, _) = ParsedCertificate::from_x509(&self.signer(key)?.x509);
-        // An issuer's key verifies each of its own signatures.
-        spec.sign_with(Some(&issuer), key, false)
-    }
-
     /// Returns the issuer's certificate, after checking that it is for `key`.
     pub(super) fn signer(&self, key: &IssuerKey) -> Result<CaCertificate<'_>, CaError> {
         let certificate = CaCertificate::parse(self.certificate()).map_err(CaError::Parse)?;
@@ -235,6 +176,78 @@ impl Chain {
     pub(super) fn parse(&self) -> Result<Vec<CaCertificate<'_>>, Refusal> {
         self.certificates.iter().map(|der| CaCertificate::parse(der).map_err(|problem| refuse(&problem))).collect()
     }
+}
+
+pub(super) fn check_names(chain: &[CaCertificate<'_>], names: &[CertificateName]) -> Result<(), Refusal> {
+    for certificate in chain {
+        if let Some(name) = names.iter().find(|name| !certificate.constraints.allows(name)) {
+            let message = format!(
+                "cannot issue `{name}`: the name constraints of {} forbid it ({}); use another name",
+                certificate.label(),
+                certificate.constraints
+            );
+            return Err(Refusal::new(Reason::PermissionDenied, message).with_cause(Cause::NameNotAllowed));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the directory name constraints allow the profile's subject, if it has one.
+pub(super) fn check_subject(chain: &[CaCertificate<'_>], profile: &Profile) -> Result<(), Refusal> {
+    let subject = Subject::parse_for_profile(&profile.subject)?;
+    for certificate in chain.iter().filter(|_| !subject.is_empty()) {
+        if !certificate.constraints.allows_subject(&subject.to_der()) {
+            return Err(Refusal::invalid(format!(
+                "the name constraints of {} do not allow the subject `{subject}`: change it in the profile",
+                certificate.label()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the chain allows the profile's usages, both those with a name and those with only an OID.
+pub(super) fn check_purposes(chain: &[CaCertificate<'_>], profile: &Profile) -> Result<(), Refusal> {
+    check_usages(chain, &profile.usages)?;
+    for certificate in chain.iter().filter(|_| !profile.usage_oids.is_empty()) {
+        let Some(allowed) = ParsedCertificate::from_x509(&certificate.x509).0.purposes else { continue };
+        let is_allowed = |oid: &&String| super::profile::encode_oid(oid).is_some_and(|oid| allowed.contains(&oid));
+        if let Some(oid) = profile.usage_oids.iter().find(|oid| !is_allowed(oid)) {
+            let label = certificate.label();
+            return Err(Refusal::invalid(format!(
+                "{label} does not allow the usage {oid}: remove it from the profile"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn check_usages(chain: &[CaCertificate<'_>], usages: &[Usage]) -> Result<(), Refusal> {
+    for certificate in chain {
+        if let Some(usage) = usages.iter().find(|usage| !certificate.usages.contains(usage)) {
+            return Err(Refusal::invalid(format!(
+                "the extended key usage of {} does not allow {usage} certificates: remove that usage from the \
+                 profile, or get a CA certificate that allows it",
+                certificate.label()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Signs and lints a certificate under `chain`. The caller has checked its names and usages against the chain.
+pub(super) fn sign(
+    chain: &[CaCertificate<'_>],
+    spec: &CertificateSpec<'_>,
+    key: &IssuerKey,
+    verifies_signature: bool,
+) -> Result<LintedCertificate, CaError> {
+    let own = chain.first().filter(|own| own.x509.public_key().raw == key.spki_der()).ok_or(CaError::KeyMismatch)?;
+    // Validation accepts an issuer with a malformed extension that restricts nothing.
+    let (issuer, _) = ParsedCertificate::from_x509(&own.x509);
+    let signer: &dyn Signer = if verifies_signature { key } else { &UnverifiedSigner(key) };
+    // The key verifies its own signatures, so the lint need not.
+    spec.sign_with(Some(&issuer), signer, false)
 }
 
 /// Returns the distinct DER certificates in the files.

@@ -135,6 +135,13 @@ impl IssuerKey {
         Ok(Self { key_type, pkcs8: SecretBytes::from_vec(pkcs8.to_vec()), spki, external: None })
     }
 
+    /// Like [`IssuerKey::from_pkcs8`], without the cost of computing the public key. The caller must have authenticated
+    /// that `spki` belongs to `pkcs8`.
+    #[must_use]
+    pub const fn from_authenticated(key_type: IssuerKeyType, pkcs8: SecretBytes, spki: Vec<u8>) -> Self {
+        Self { key_type, pkcs8, spki, external: None }
+    }
+
     /// Returns a handle to a key in an HSM. `sign` signs a digest, or returns `None` if the HSM cannot be used.
     #[must_use]
     pub fn external(key_type: IssuerKeyType, spki: Vec<u8>, sign: ExternalSigner) -> Self {
@@ -230,6 +237,23 @@ impl Signer for IssuerKey {
         let signature = scheme.sign(self.pkcs8.expose(), input).map_err(|_| CaError::KeyMismatch)?;
         scheme.verify(&self.spki, input, &signature).map_err(|_| CaError::KeyMismatch)?;
         Ok(signature)
+    }
+}
+
+/// Signs like its key, but does not verify the signatures of an ECDSA key in memory (ADR 0017).
+pub(super) struct UnverifiedSigner<'a>(pub(super) &'a IssuerKey);
+
+impl Signer for UnverifiedSigner<'_> {
+    fn algorithm(&self) -> &'static [u8] {
+        self.0.algorithm()
+    }
+
+    fn signature(&self, message: &[u8]) -> Result<Vec<u8>, CaError> {
+        let IssuerKey { key_type, pkcs8, external, .. } = self.0;
+        if external.is_some() || !matches!(key_type, IssuerKeyType::EcdsaP256 | IssuerKeyType::EcdsaP384) {
+            return self.0.signature(message);
+        }
+        key_type.scheme().0.sign(pkcs8.expose(), SignatureInput::Message(message)).map_err(|_| CaError::KeyMismatch)
     }
 }
 

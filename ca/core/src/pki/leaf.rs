@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use types::{Millis, Reason, Refusal, Time};
 
+use super::chain::{check_names, check_purposes, check_subject, sign};
 use super::path::CaCertificate;
 use super::{CertificateName, Chain, IssuerKey, IssuerUrls, Profile, Subject};
 use crate::der::whole_seconds;
@@ -48,23 +49,59 @@ pub struct Leaf {
 /// # Errors
 /// Refuses names, keys, usages and lifetimes that the profile or the chain does not allow.
 pub fn check_issuance(chain: &Chain, request: &LeafRequest<'_>) -> Result<Range<Time>, Refusal> {
+    check(chain, &chain.parse()?, request).map(|(validity, _)| validity)
+}
+
+/// Signs a certificate. A default lifetime is shortened to end with the chain.
+///
+/// # Errors
+/// Refuses what [`check_issuance`] refuses. Fails if the chain is not the key's, or the result is not as requested.
+pub fn issue(key: &IssuerKey, chain: &Chain, request: &LeafRequest<'_>) -> Result<Leaf, IssueError> {
+    let parsed = chain.parse()?;
+    let (validity, subject) = check(chain, &parsed, request)?;
+    let names = request.names.iter().filter_map(|name| match name {
+        CertificateName::Ip(address) => Some(AltName::Ip(*address)),
+        CertificateName::Dns(_) | CertificateName::Wildcard(_) => Some(AltName::Dns(name.to_string())),
+        CertificateName::Uri(uri) => Some(AltName::Uri(uri.clone())),
+        CertificateName::Email(address) => Some(AltName::Email(address.clone())),
+        CertificateName::Common(_) => None,
+    });
+    let spec = CertificateSpec {
+        subject: subject.to_der(),
+        names: names.collect(),
+        key_usage: request.profile.key_usage_bits(request.key),
+        purposes: request.profile.purposes(),
+        urls: request.urls,
+        ..CertificateSpec::leaf(request.key, request.serial, validity.clone())
+    };
+    let verifies_signature = !request.profile.skips_inventory(request.ttl) || request.serial.is_sampled();
+    let der = sign(&parsed, &request.profile.constrain(spec), key, verifies_signature)?.into_der();
+    Ok(Leaf { der, serial: request.serial, not_before: validity.start, not_after: validity.end })
+}
+
+/// Returns the validity period and the subject. `parsed` has the certificates of `chain`.
+fn check(
+    chain: &Chain,
+    parsed: &[CaCertificate<'_>],
+    request: &LeafRequest<'_>,
+) -> Result<(Range<Time>, Subject), Refusal> {
     let LeafRequest { profile, now, .. } = *request;
     if profile.subordinate.is_some() {
         chain.check_profile(profile)?;
     } else {
         profile.check_names(request.names)?;
-        chain.check_names(request.names)?;
+        check_names(parsed, request.names)?;
     }
     profile.check_key(request.key)?;
-    chain.check_purposes(profile)?;
-    chain.check_subject(profile)?;
-    choose_subject(&chain.parse()?, request)?;
+    check_purposes(parsed, profile)?;
+    check_subject(parsed, profile)?;
+    let subject = choose_subject(parsed, request)?;
     let ttl = request.ttl.unwrap_or(profile.default_ttl);
     if !(Millis::from_secs(1)..=profile.max_ttl).contains(&ttl) {
         let max_ttl = profile.max_ttl;
         return Err(Refusal::invalid(format!("the lifetime must be between 1s and the profile's maximum, {max_ttl}")));
     }
-    let chain_start = chain.parse()?.iter().map(|certificate| certificate.validity.start).max().unwrap_or_default();
+    let chain_start = parsed.iter().map(|certificate| certificate.validity.start).max().unwrap_or_default();
     let not_before = whole_seconds(now.before(profile.backdate())).max(chain_start);
     // The validity period includes its last second (RFC 5280 §4.1.2.5).
     let longest = not_before.after(profile.longest_period()).before(Millis::from_secs(1));
@@ -82,35 +119,9 @@ pub fn check_issuance(chain: &Chain, request: &LeafRequest<'_>) -> Result<Range<
              to renew the issuer"
         )
     } else {
-        return Ok(not_before..not_after.min(chain_end));
+        return Ok((not_before..not_after.min(chain_end), subject));
     };
     Err(Refusal::new(Reason::PreconditionFailed, problem))
-}
-
-/// Signs a certificate. A default lifetime is shortened to end with the chain.
-///
-/// # Errors
-/// Refuses what [`check_issuance`] refuses. Fails if the chain is not the key's, or the result is not as requested.
-pub fn issue(key: &IssuerKey, chain: &Chain, request: &LeafRequest<'_>) -> Result<Leaf, IssueError> {
-    let validity = check_issuance(chain, request)?;
-    let subject = choose_subject(&chain.parse()?, request)?;
-    let names = request.names.iter().filter_map(|name| match name {
-        CertificateName::Ip(address) => Some(AltName::Ip(*address)),
-        CertificateName::Dns(_) | CertificateName::Wildcard(_) => Some(AltName::Dns(name.to_string())),
-        CertificateName::Uri(uri) => Some(AltName::Uri(uri.clone())),
-        CertificateName::Email(address) => Some(AltName::Email(address.clone())),
-        CertificateName::Common(_) => None,
-    });
-    let spec = CertificateSpec {
-        subject: subject.to_der(),
-        names: names.collect(),
-        key_usage: request.profile.key_usage_bits(request.key),
-        purposes: request.profile.purposes(),
-        urls: request.urls,
-        ..CertificateSpec::leaf(request.key, request.serial, validity.clone())
-    };
-    let der = chain.sign(&request.profile.constrain(spec), key)?.into_der();
-    Ok(Leaf { der, serial: request.serial, not_before: validity.start, not_after: validity.end })
 }
 
 /// Returns the profile's subject with the common name. Without one, it has the first DNS name, unless that is too long

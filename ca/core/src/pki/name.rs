@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::str::FromStr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -261,45 +260,9 @@ impl fmt::Display for IpRange {
     }
 }
 
-impl FromStr for CertificateName {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
-        Self::parse(text)
-    }
-}
+types::string_conversions!(CertificateName, Refusal);
 
-impl TryFrom<String> for CertificateName {
-    type Error = Refusal;
-    fn try_from(text: String) -> Result<Self, Refusal> {
-        Self::parse(&text)
-    }
-}
-
-impl From<CertificateName> for String {
-    fn from(value: CertificateName) -> Self {
-        value.to_string()
-    }
-}
-
-impl FromStr for IpRange {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
-        Self::parse(text)
-    }
-}
-
-impl TryFrom<String> for IpRange {
-    type Error = Refusal;
-    fn try_from(text: String) -> Result<Self, Refusal> {
-        Self::parse(&text)
-    }
-}
-
-impl From<IpRange> for String {
-    fn from(value: IpRange) -> Self {
-        value.to_string()
-    }
-}
+types::string_conversions!(IpRange, Refusal);
 
 /// Returns the host of a URI, if its authority is only a host and a port.
 pub(super) fn uri_host(uri: &str) -> Option<&str> {

@@ -94,18 +94,7 @@ impl std::fmt::Display for Subject {
     }
 }
 
-impl TryFrom<String> for Subject {
-    type Error = Refusal;
-    fn try_from(text: String) -> Result<Self, Refusal> {
-        Self::parse(&text)
-    }
-}
-
-impl From<Subject> for String {
-    fn from(subject: Subject) -> Self {
-        subject.to_string()
-    }
-}
+types::string_conversions!(Subject, Refusal);
 
 /// An attribute type with its string type and maximum length (RFC 5280 appendix A.1).
 #[derive(PartialEq, Eq, Debug)]

@@ -330,6 +330,24 @@ fn generated_keys_make_valid_requests_and_roots() {
 }
 
 #[test]
+fn faulty_signature_is_caught_always_if_stored_and_by_sample_if_not() {
+    let other = IssuerKey::generate(IssuerKeyType::EcdsaP256).expect("generates");
+    let (pkcs8, spki) =
+        (crypto::SecretBytes::from_vec(other.pkcs8().expose().to_vec()), issuer_key().spki_der().to_vec());
+    let faulty = IssuerKey::from_authenticated(IssuerKeyType::EcdsaP256, pkcs8, spki.clone());
+    let faulty_hsm = IssuerKey::external(IssuerKeyType::EcdsaP256, spki, Box::new(|_| Some(vec![0; 70])));
+    let (chain, key, names) = (chain("issuer policy root"), &requested_key("p384"), &names("example.org"));
+    let caught = |issuer: &IssuerKey, skip_inventory, days| {
+        let (profile, ttl) = (&Profile { skip_inventory, ..profile() }, Some(Millis::from_days(days)));
+        let request = |byte| LeafRequest { profile, key, names, ttl, serial: serial(byte), urls: None, now: NOW };
+        (0..32).filter(|byte| issue(issuer, &chain, &request(*byte)).is_err()).count()
+    };
+    assert_eq!((caught(&issuer_key(), false, 1), caught(&issuer_key(), true, 8)), (0, 0));
+    assert_eq!((caught(&faulty, false, 1), caught(&faulty, true, 8), caught(&faulty_hsm, true, 1)), (32, 32, 32));
+    assert_eq!(caught(&faulty, true, 1), 1);
+}
+
+#[test]
 fn crl_lists_serials_and_reasons() {
     let entry = |byte, reason| RevokedCertificate { serial: serial(byte), revoked_at: NOW, reason };
     let revoked = vec![entry(1, RevocationReason::Unspecified), entry(2, RevocationReason::KeyCompromise)];

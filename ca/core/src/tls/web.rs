@@ -17,6 +17,7 @@ pub struct WebVerifier {
     trusted: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
+    allows_any_name_if_listed: bool,
 }
 
 impl WebVerifier {
@@ -25,7 +26,15 @@ impl WebVerifier {
     pub fn new(trusted: Vec<CertificateDer<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
-        Self { trusted, roots, algorithms: crypto::tls::web_provider().signature_verification_algorithms }
+        let algorithms = crypto::tls::web_provider().signature_verification_algorithms;
+        Self { trusted, roots, algorithms, allows_any_name_if_listed: false }
+    }
+
+    /// Skips the name check for a server that presents one of the trusted certificates itself. Use it only if those
+    /// were chosen for this one server.
+    #[must_use]
+    pub fn with_any_name_if_listed(self) -> Self {
+        Self { allows_any_name_if_listed: true, ..self }
     }
 }
 
@@ -46,6 +55,9 @@ impl ServerCertVerifier for WebVerifier {
             }
             if now.as_secs() > info.not_after.as_unix_seconds() {
                 return Err(CertificateError::Expired.into());
+            }
+            if self.allows_any_name_if_listed {
+                return Ok(ServerCertVerified::assertion());
             }
         } else {
             verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)?;

@@ -115,10 +115,7 @@ pub(crate) fn revocation(
     subject: &ca::RevocationTarget,
     row: &rows::SvidRevocation,
 ) -> wire::Revocation {
-    let (spiffe_id, serial) = match subject {
-        ca::RevocationTarget::Workloads(ids) => (ids.to_string(), String::new()),
-        ca::RevocationTarget::Serial(serial) => (String::new(), serial.to_hex()),
-    };
+    let (spiffe_id, serial) = revocation_target(subject);
     wire::Revocation {
         spiffe_id,
         serial,
@@ -130,6 +127,14 @@ pub(crate) fn revocation(
         sequence: row.max_sequence.unwrap_or_default(),
         parent: format!("namespaces/{namespace}"),
         revoked_token_count: 0,
+    }
+}
+
+/// Returns the fields `spiffe_id` and `serial` of a revocation, of which one is empty.
+pub(crate) fn revocation_target(target: &ca::RevocationTarget) -> (String, String) {
+    match target {
+        ca::RevocationTarget::Workloads(ids) => (ids.to_string(), String::new()),
+        ca::RevocationTarget::Serial(serial) => (String::new(), serial.to_hex()),
     }
 }
 

@@ -237,11 +237,10 @@ async fn create_secret(
     let mut request = CreateLoginSecretRequest {
         name: args.role.name,
         fixed_token,
-        secret_id: String::new(),
         ttl: args.ttl.map(to_wire_duration),
         period: args.period.map(to_wire_duration),
-        request_id: String::new(),
         validate_only: context.dry_run(),
+        ..Default::default()
     };
     if let Some(path) = &import {
         let line = passphrase::from_file(path).map_err(|message| Failure::new(Exit::Usage, message))?;

@@ -4,6 +4,7 @@ mod approval;
 pub(crate) mod aws;
 mod group;
 mod identity_provider;
+mod kmip;
 mod login;
 mod login_role;
 mod operator;
@@ -50,12 +51,16 @@ pub(crate) enum AuthCommand {
     /// a workload's own namespace, or `default`.
     #[command(subcommand)]
     Aws(aws::AwsCommand),
+    /// Enroll the databases, storage systems and appliances that use KMIP
+    #[command(subcommand)]
+    Kmip(kmip::KmipCommand),
 }
 
 /// Runs an `auth` subcommand.
 pub(crate) async fn run(command: AuthCommand, context: &Context) -> Result<(), Failure> {
     match command {
         AuthCommand::Aws(command) => aws::run(command, context).await,
+        AuthCommand::Kmip(command) => kmip::run(command, context).await,
         AuthCommand::Approval(command) => approval::run(command, context).await,
         AuthCommand::Operator(command) => operator::run(command, context).await,
         AuthCommand::Group(command) => group::run(command, context).await,

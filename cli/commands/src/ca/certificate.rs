@@ -15,9 +15,9 @@ use cli_common::{Context, Failure, ResultExt as _};
 use transport::pki_file::PkiFile;
 use types::{Millis, Reason};
 
-use super::files::print_or_write;
 use super::issue;
 use super::views::{CERTIFICATE_COLUMNS, certificate_text};
+use crate::shared::pem_files::print_or_write;
 
 const LIST_HINT: &str =
     "pass the certificate's --namespace, or run `chancery ca certificate list --namespace NAMESPACE`";

@@ -8,7 +8,7 @@ use cli_common::input::values::{parse_issuer, parse_version};
 use cli_common::output::counted;
 use cli_common::{Context, Failure};
 
-use super::files::print_or_write;
+use crate::shared::pem_files::print_or_write;
 
 /// Arguments of `ca crl`.
 #[derive(Args, Debug)]

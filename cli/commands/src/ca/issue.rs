@@ -21,9 +21,9 @@ use transport::private_file;
 use types::{Millis, Reason};
 use zeroize::Zeroizing;
 
-use super::files::{check_output, write_public};
 use super::key_types::{KEY_TYPES, detect_key_type};
 use super::profile::profile_name;
+use crate::shared::pem_files::{check_output, write_public};
 
 /// The certificate, its intermediate CAs, and both together.
 const CERTIFICATE_FILES: [&str; 3] = ["cert.pem", "chain.pem", "fullchain.pem"];

@@ -20,10 +20,10 @@ use cli_common::{Context, Exit, Failure};
 use transport::pki_file::PkiFile;
 use types::{Millis, Reason};
 
-use super::files::{check_output, print_or_write, write_public};
 use super::issuer_import::ImportArgs;
 use super::key_types::{KEY_TYPES, to_wire_key_type};
 use super::views::{ISSUER_COLUMNS, issuer_text};
+use crate::shared::pem_files::{check_output, print_or_write, write_public};
 
 /// Subcommands of `ca issuer`.
 #[derive(Subcommand, Debug)]

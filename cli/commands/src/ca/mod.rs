@@ -6,7 +6,6 @@ mod bundle;
 mod certificate;
 mod crl;
 mod federation;
-mod files;
 mod issue;
 mod issuer;
 mod issuer_import;

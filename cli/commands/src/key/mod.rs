@@ -367,7 +367,9 @@ impl CreateArgs {
 }
 
 async fn list(args: &FilterArgs, context: &Context) -> Result<(), Failure> {
-    context.print_messages(fetch_keys(args, context).await?, views::KEY_COLUMNS)
+    let keys = fetch_keys(args, context).await?;
+    let is_kmip = !keys.is_empty() && keys.iter().all(|key| key.kmip.is_some());
+    context.print_messages(keys, if is_kmip { views::KMIP_COLUMNS } else { views::KEY_COLUMNS })
 }
 
 pub(crate) async fn fetch_keys(args: &FilterArgs, context: &Context) -> Result<Vec<Key>, Failure> {

@@ -13,9 +13,9 @@ use crate::shared::budget::BudgetArg;
 use crate::shared::destruction_receipt::receipt_text;
 
 pub(super) const KEY_COLUMNS: Columns<kms::Key> = &[
-    ("KEY", |key| match key.vault_name.as_str() {
+    ("KEY", |key| match key.kmip.iter().flat_map(|object| &object.names).next().unwrap_or(&key.vault_name).as_str() {
         "" => short_name(&key.name).to_owned(),
-        vault_name => format!("{} ({vault_name})", short_name(&key.name)),
+        other_name => format!("{} ({other_name})", short_name(&key.name)),
     }),
     ("ALGORITHM", |key| algorithm_name(key.algorithm()).replace('_', "-")),
     ("VERSION", |key| format!("v{}", key.primary_version)),
@@ -25,6 +25,16 @@ pub(super) const KEY_COLUMNS: Columns<kms::Key> = &[
         _ if key.rotation_paused => "paused".to_owned(),
         forecast => forecast.map_or_else(|| "-".to_owned(), |forecast| forecast.time()),
     }),
+    ("CREATED", |key| table_time(key.create_time.as_ref())),
+];
+
+/// The columns for a list that has only KMIP objects, which have one version and do not rotate.
+pub(super) const KMIP_COLUMNS: Columns<kms::Key> = &[
+    ("KEY", |key| short_name(&key.name).to_owned()),
+    ("CLIENT", |key| key.kmip.iter().map(|object| object.owner.as_str()).collect()),
+    ("NAMES", |key| or_dash(&key.kmip.iter().map(|object| object.names.join(", ")).collect::<String>())),
+    ("STATE", state),
+    ("KMIP STATE", |key| key.kmip.iter().map(|object| object.state.as_str()).collect()),
     ("CREATED", |key| table_time(key.create_time.as_ref())),
 ];
 
@@ -39,6 +49,15 @@ pub(super) fn key_text(key: &kms::Key) -> String {
     let optional = [("description", key.description.clone()), ("aws arn", key.aws_arn.clone())];
     fields.extend(optional.into_iter().filter(|(_, value)| !value.is_empty()));
     fields.extend(vault_fields(key));
+    if let Some(object) = &key.kmip {
+        fields.extend([
+            ("kmip client", object.owner.clone()),
+            ("kmip identifier", object.identifier.clone()),
+            ("kmip names", or_dash(&object.names.join(", "))),
+            ("kmip state", object.state.clone()),
+            ("length", format!("{} bits", object.length_bits)),
+        ]);
+    }
     fields.extend(key.budget.map(|budget| ("budget per caller", BudgetArg::from_wire(Some(budget)).to_string())));
     fields.extend(key.shared_budget.map(|budget| ("shared budget", BudgetArg::from_wire(Some(budget)).to_string())));
     fields.extend([
@@ -53,7 +72,7 @@ pub(super) fn key_text(key: &kms::Key) -> String {
         ("waiting period", table_duration(key.waiting_period.as_ref())),
         ("minimum version", format!("v{}", key.min_version)),
         ("versions to be destroyed", scheduled_destructions(key)),
-        ("exportable", yes_no(key.exportable)),
+        ("exportable", if key.kmip.is_some() { "only through KMIP".to_owned() } else { yes_no(key.exportable) }),
         ("check value", or_dash(&key.check_value)),
         ("key id", key.key_id.clone()),
         ("etag", key.etag.clone()),

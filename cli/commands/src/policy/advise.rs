@@ -275,9 +275,8 @@ fn smallest_role(current: Role, used: &BTreeSet<Action>) -> Role {
 fn narrowest_scopes(current: &Scope, role: Role, uses: &[(Action, Resource)]) -> Vec<Scope> {
     let key_scope = |(action, resource): &(Action, Resource)| match resource {
         // The next key that the principal creates will have another name.
-        Resource::Key { namespace, name, .. } if !matches!(action, Action::CreateKey | Action::ImportKey) => {
-            Some(Scope::Key(namespace.clone(), name.clone()))
-        }
+        _ if matches!(action, Action::CreateKey | Action::ImportKey | Action::ImportKmipObject) => None,
+        Resource::Key { namespace, name, .. } => Some(Scope::Key(namespace.clone(), name.clone())),
         _ => None,
     };
     let keys: Option<BTreeSet<Scope>> = uses.iter().map(key_scope).collect();

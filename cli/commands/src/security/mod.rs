@@ -17,7 +17,9 @@ use std::path::Path;
 
 use chancery_client::proto::security::v1::{GetSecuritySettingsRequest, UpdateSecuritySettingsRequest};
 use clap::{Args, Subcommand};
-use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use cli_common::input::values::{
+    parse_cluster_scoped_name, parse_duration, parse_on_off, short_name, to_wire_duration,
+};
 use cli_common::output::fields::{format_fields, or_dash, table_duration};
 use cli_common::{Context, Failure};
 use types::{Millis, RuleName};
@@ -58,7 +60,7 @@ pub(crate) enum SecurityCommand {
     Window(window::WindowCommand),
     /// Show what is left of the budgets in a namespace, for each caller that is using one
     Budgets,
-    /// Show or change the settings of detection and response
+    /// Show or change the settings of auditing, detection and response
     Settings(SettingsArgs),
     /// Show the findings in past events, and whom each rule would have stopped
     ///
@@ -78,6 +80,10 @@ pub(crate) struct SettingsArgs {
     /// How long new responses last, for example 30m
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     response_duration: Option<Millis>,
+    /// Whether reads and key operations are answered before their audit records are synced, which is faster on a slow
+    /// disk; a power cut can then lose the last records
+    #[arg(long, value_name = "on|off", value_parser = parse_on_off)]
+    deferred_audit_sync: Option<bool>,
 }
 
 /// Runs a `security` subcommand.
@@ -105,14 +111,18 @@ pub(crate) async fn run(command: SecurityCommand, context: &Context) -> Result<(
 async fn settings(args: SettingsArgs, context: &Context) -> Result<(), Failure> {
     let security = context.client().await?.security();
     let settings = match args {
-        SettingsArgs { learning_period: None, max_contained: None, response_duration: None } => {
-            security.settings(GetSecuritySettingsRequest {}).await?
-        }
-        SettingsArgs { learning_period, max_contained, response_duration } => {
+        SettingsArgs {
+            learning_period: None,
+            max_contained: None,
+            response_duration: None,
+            deferred_audit_sync: None,
+        } => security.settings(GetSecuritySettingsRequest {}).await?,
+        SettingsArgs { learning_period, max_contained, response_duration, deferred_audit_sync } => {
             let request = UpdateSecuritySettingsRequest {
                 learning_period: learning_period.map(to_wire_duration),
                 max_contained,
                 response_duration: response_duration.map(to_wire_duration),
+                deferred_audit_sync,
                 validate_only: context.dry_run(),
                 ..Default::default()
             };
@@ -125,6 +135,7 @@ async fn settings(args: SettingsArgs, context: &Context) -> Result<(), Failure> 
         ("enforced rules", or_dash(&short_names(&settings.enforced_rules))),
         ("max contained", settings.max_contained.to_string()),
         ("response duration", table_duration(settings.response_duration.as_ref())),
+        ("deferred audit sync", if settings.deferred_audit_sync { "on" } else { "off" }.to_owned()),
     ]);
     context.print_message_as(&settings, &text)
 }

@@ -9,6 +9,7 @@ pub(crate) mod destruction_receipt;
 pub(crate) mod encryption_context;
 pub(crate) mod identities;
 pub(crate) mod keys;
+pub(crate) mod pem_files;
 pub(crate) mod pending_approval;
 pub(crate) mod recipient;
 pub(crate) mod roles;

@@ -16,7 +16,10 @@ pub fn algorithm_parser() -> impl TypedValueParser<Value = String> {
         let algorithms = (1..).map_while(|number| kms::Algorithm::try_from(number).ok());
         algorithms.map(|algorithm| (flag_value(algorithm), algorithm.as_str_name())).collect()
     });
-    let values = NAMES.iter().map(|(name, api_name)| PossibleValue::new(name.as_str()).alias(api_name));
+    let values = NAMES.iter().map(|(name, api_name)| {
+        // Only a KMIP client creates these, but a policy can name them.
+        PossibleValue::new(name.as_str()).alias(api_name).hide(name.starts_with("kmip-"))
+    });
     PossibleValuesParser::new(values).map(|text| flag_value(parse_algorithm(&text)))
 }
 
@@ -64,6 +67,7 @@ pub const fn purpose_description(purpose: kms::Purpose) -> &'static str {
         kms::Purpose::FormatPreservingEncryption => "mask and unmask, keeping the format (not authenticated)",
         kms::Purpose::DeterministicEncryption => "mask and unmask with deterministic encryption",
         kms::Purpose::Tokenization => "mask with one-way tokens",
+        kms::Purpose::Kmip => "serve one client through KMIP",
         kms::Purpose::Unspecified => "-",
     }
 }
@@ -75,7 +79,7 @@ mod tests {
     #[test]
     fn every_algorithm_name_round_trips() {
         let all: Vec<_> = (1..).map_while(|number| kms::Algorithm::try_from(number).ok()).collect();
-        assert_eq!(all.len(), 43);
+        assert_eq!(all.len(), 45);
         for algorithm in all {
             assert_eq!(parse_algorithm(&flag_value(algorithm)), algorithm);
             let from_json =

@@ -139,9 +139,13 @@ pub fn note(text: &str) {
     let _ignored = writeln!(std::io::stderr().lock(), "{text}");
 }
 
-/// Formats a count with a noun whose plural ends in `s`: `1 key`, `2 keys`.
+/// Formats a count with a noun whose plural ends in `s`: `1 key`, `2 keys`, `2 policies`.
 pub fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+    match noun.strip_suffix('y').filter(|stem| !stem.ends_with(['a', 'e', 'o', 'u'])) {
+        _ if count == 1 => format!("1 {noun}"),
+        Some(stem) => format!("{count} {stem}ies"),
+        None => format!("{count} {noun}s"),
+    }
 }
 
 fn serialization_error(error: &dyn std::fmt::Display) -> Failure {

@@ -13,8 +13,8 @@ use types::limits::BATCH_ITEMS_MAX;
 
 use super::client::Vault;
 use super::grants::Route;
-use super::plan::Login;
-use super::plan::{Engine, Plan};
+use super::logins::RESTRICTED_SECRET_ID;
+use super::plan::{Engine, Login, Plan};
 use super::{CONCURRENCY, Migration, acl, grants};
 use crate::report::{Action, Item, Urgency};
 
@@ -77,12 +77,21 @@ async fn check<'a>(
         item.advise(Urgency::BeforeSwitch, "The login has no login role here. Run `apply` if it is still needed.");
         return Ok((item, used));
     }
+    if login.access.has_restricted_secret_id {
+        item.advise(Urgency::BeforeSwitch, RESTRICTED_SECRET_ID);
+    }
     let mut decisions = Vec::new();
     for engine in engines {
         decisions.extend(ask_cluster(migration, engine, login).await?);
     }
-    let mut wider = Vec::new();
-    for Decision { path, operation, is_allowed } in find_differences(migration, login, &decisions, &mut item).await? {
+    let (mut differences, mut wider) = (find_differences(migration, login, &decisions, &mut item).await?, Vec::new());
+    // Vault's answers ignore conditions such as `allowed_parameters`, which this cluster does not enforce.
+    let rules = &login.access.rules;
+    differences.extend(decisions.iter().filter(|it| it.is_allowed && it.operation != "list").filter(|it| {
+        rules.iter().any(|rule| rule.condition.is_some() && rule.may_match(&it.path))
+            && !acl::allows(rules, &it.path, it.operation)
+    }));
+    for Decision { path, operation, is_allowed } in differences {
         let server = if *is_allowed { "Chancery" } else { "Vault" };
         item.warnings.push(format!("only {server} allows {operation} on `{path}`"));
         let covers =

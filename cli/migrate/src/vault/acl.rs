@@ -5,6 +5,8 @@ use std::cmp::Reverse;
 use serde_json::{Map, Value};
 
 const NESTING_MAX: usize = 8;
+/// Limits the recursion over a pattern's templates and segments.
+const PATTERN_BYTES_MAX: usize = 4_096;
 
 /// One `path` block.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -54,7 +56,7 @@ pub(crate) fn parse(text: &str) -> Option<Vec<Rule>> {
             rules.push(rule);
         }
     }
-    Some(rules)
+    rules.iter().all(|rule| rule.pattern.len() <= PATTERN_BYTES_MAX).then_some(rules)
 }
 
 /// Returns whether every token with `rules` has a capability on a path.
@@ -282,6 +284,7 @@ mod tests {
         {
             assert!(parse(text).is_none(), "{text}");
         }
+        assert!(parse(&format!("path \"{}\" {{}}", "{{identity.entity.name}}".repeat(200))).is_none());
     }
 
     #[test]

@@ -47,6 +47,8 @@ pub(super) struct Access {
     pub(super) policy_sets: BTreeSet<BTreeSet<String>>,
     /// The rules of those policies that have templates.
     pub(super) templates: BTreeSet<Rule>,
+    /// Whether a secret ID may have a restriction that its role lacks.
+    pub(super) has_restricted_secret_id: bool,
 }
 
 /// One caller of a login.
@@ -120,7 +122,7 @@ impl IdentityStore {
             let (certain, all, mut rules) = (names(true), names(false), BTreeSet::new());
             // As in Vault, a policy that does not exist has no rules.
             for (name, policy) in all.iter().filter_map(|name| self.policies.get_key_value(name)) {
-                let unsupported = || format!("the policy `{name}` has syntax that is not supported, such as a heredoc");
+                let unsupported = || format!("the policy `{name}` has a heredoc, a huge path or unsupported syntax");
                 let policy = policy.as_ref().ok_or_else(unsupported)?;
                 access.templates.extend(policy.iter().filter(|rule| rule.has_template()).cloned());
                 for mut rule in policy.iter().cloned() {

@@ -69,9 +69,13 @@ impl<'a> Plan<'a> {
             let mut namespace = Namespace { name, ..existing.unwrap_or_default() };
             missing.retain(|suffix| !namespace.dns_suffixes.contains(suffix));
             if is_new || !missing.is_empty() {
+                let added = Vec::from_iter(missing.clone()).join(", ");
+                let mut item = Item::new("namespace", &namespace.name, Action::Unchanged, &added);
+                if !added.is_empty() {
+                    let text = format!("Its PKI roles make the namespace an owner of every DNS name under {added}.");
+                    item.advise(Urgency::BeforeSwitch, text + " Check that it should own them.");
+                }
                 namespace.dns_suffixes.extend(missing);
-                let item =
-                    Item::new("namespace", &namespace.name, Action::Unchanged, namespace.dns_suffixes.join(", "));
                 self.declare(item, vec![Document::new("Namespace", &namespace)]);
             }
             let roles = self.roles.iter().filter(|role| role.mount.namespace == namespace.name);

@@ -24,6 +24,9 @@ use crate::report::{Action, Item, Urgency};
 const FIXED_TOKEN_SECONDS_MIN: u64 = 86_400;
 /// Marks the path of tokens that lack the policy `default`. The names of Vault's policies are in lowercase.
 const NO_DEFAULT: &str = "NO-DEFAULT";
+/// The advice for an AppRole with a secret ID that may have restrictions of its own.
+pub(super) const RESTRICTED_SECRET_ID: &str = "A secret ID has its own limit on addresses or uses, or could not be \
+                                               read. An import would lift that limit, so give its client its own role.";
 
 /// The login roles of this cluster, and the identities and tokens of Vault.
 struct Inventory<'a> {
@@ -180,6 +183,24 @@ fn plan_tokens(plan: &mut Plan<'_>, inventory: &Inventory<'_>) {
     }
 }
 
+/// Returns whether a secret ID of the AppRole at `path` has a restriction that the role lacks, or cannot be looked up.
+async fn has_restricted_secret_id(vault: &Vault, path: &str, role: &LoginRole) -> bool {
+    let Ok(accessors) = vault.list(&format!("{path}/secret-id")).await else { return true };
+    let lookup = format!("{path}/secret-id-accessor/lookup");
+    let lookups = accessors.into_iter().map(|accessor| vault.write(&lookup, json!({"secret_id_accessor": accessor})));
+    let is_restricted = |secret_id: &Data| {
+        let ranges = |option: &str| secret_id.list(option).into_iter().map(canonical_range).collect::<Vec<_>>();
+        let differs = |ranges: &Vec<String>| !ranges.is_empty() && *ranges != role.allowed_ip_ranges;
+        secret_id.number("secret_id_num_uses") > 0 || ["cidr_list", "token_bound_cidrs"].map(ranges).iter().any(differs)
+    };
+    let check = |result: Result<Data, Failure>| match result {
+        Ok(secret_id) => is_restricted(&secret_id),
+        // It may have expired since it was listed.
+        Err(failure) => failure.exit() != Exit::NotFound,
+    };
+    futures::stream::iter(lookups).buffered(CONCURRENCY).any(|result| std::future::ready(check(result))).await
+}
+
 async fn plan_method(plan: &mut Plan<'_>, name: &str, source: &Data, inventory: &Inventory<'_>) -> Result<(), Failure> {
     let (migration, path) = (plan.migration, format!("auth/{name}"));
     let mut names = migration.vault.list(&format!("{path}/role")).await?;
@@ -208,7 +229,7 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, inventory: 
     let (vault, path) = (&plan.migration.vault, format!("{}/role/{name}", method.path));
     let source = vault.read(&path).await?;
     let mut item = Item::new("login-role", &format!("{}/{name}", method.path), Action::Unchanged, "");
-    let mut role = to_login_role(method, name, &source);
+    let (mut role, mut is_restricted) = (to_login_role(method, name, &source), false);
     if let Ok(role) = &mut role {
         role.name = role_name(&role.auth_path, name);
         let id = short_name(&role.name);
@@ -224,6 +245,7 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, inventory: 
             let text = format!("Vault does not reveal secret IDs. Import each with `{command} ROLE --import FILE`.");
             item.advise(Urgency::BeforeSwitch, text);
             role.role_id = vault.read(&format!("{path}/role-id")).await?.text("role_id").to_owned();
+            is_restricted = has_restricted_secret_id(vault, &path, role).await;
         } else if !role.service_accounts.is_empty() {
             item.warnings.push(format!(
                 "tokens from Secrets need `chancery auth login-role update {id} --allow-long-lived-tokens`"
@@ -246,7 +268,7 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, inventory: 
         tokens.map(|it| (it.text("entity_id"), it.text("accessor").to_owned())).collect();
     let login = role.and_then(|role| {
         let access = inventory.identities.access(&policies, &method.accessor, &alias_patterns(name, &source, &role))?;
-        Ok((role, access))
+        Ok((role, Access { has_restricted_secret_id: is_restricted, ..access }))
     });
     add_login(plan, item, login, accessors.into_values().collect(), inventory);
     Ok(())
@@ -295,6 +317,9 @@ fn add_login(
         let text = "The login gets less than in Vault, because a policy limits parameters or differs between its \
                     callers. `--details` names the paths. Give each caller its own role, or permit those paths here.";
         item.advise(Urgency::BeforeSwitch, text);
+    }
+    if access.has_restricted_secret_id {
+        item.advise(Urgency::BeforeSwitch, RESTRICTED_SECRET_ID);
     }
     if !translation.unused.is_empty() {
         item.advise(Urgency::StaysInVault, "The login also has paths that do not move. `--details` lists them.");

@@ -5,13 +5,14 @@ use chancery_client::proto::compat::v1::Mount;
 use cli_common::input::pagination::fetch_all;
 use cli_common::input::values::{from_wire_duration, short_name};
 use cli_common::{Exit, Failure};
+use kms::vault::short_hash;
 use manifest::Document;
 use prost::Message as _;
 use serde_json::{Map, Value};
 use vault_role::{Destination, Role, profile_name};
 
 use super::lookup::optional;
-use super::plan::{Engine, Plan, SourceRole, Step};
+use super::plan::{Engine, Plan, SourceRole, Step, moved_roles};
 use super::{Migration, issuer};
 use crate::report::{Action, Item, Urgency};
 
@@ -123,6 +124,10 @@ fn add_role(plan: &mut Plan<'_>, engine: &mut Engine, mount: &Mount, all: &[PkiP
             return plan.note(Item::failed("pki-role", &path, &Failure::new(Exit::Conflict, message)));
         }
         Some(_) => {}
+        None if moved_roles(mount).contains(&short_hash(&name)) && !plan.migration.overwritten.contains(&path) => {
+            let reason = "its profile was deleted here, and only `apply --overwrite PATH` creates it again";
+            return plan.note(Item::skipped("pki-role", &path, reason));
+        }
         None => engine.profiles.push((name.clone(), id.clone())),
     }
     plan.new_names.insert(resource(&id));

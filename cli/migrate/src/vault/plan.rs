@@ -9,7 +9,7 @@ use std::time::Duration;
 use chancery_client::proto::access::v1::{IdentityProvider, LoginRole};
 use chancery_client::proto::ca::v1::PkiProfile;
 use chancery_client::proto::cluster::v1::StepError;
-use chancery_client::proto::compat::v1::Mount;
+use chancery_client::proto::compat::v1::{Mount, UpdateMountRequest};
 use chancery_client::proto::kms::v1::CreateKeyRequest;
 use chancery_client::{Error, Reason};
 use cli_common::manifests::{Connection, approval, steps};
@@ -17,13 +17,16 @@ use cli_common::output::note;
 use cli_common::{Exit, Failure};
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
+use kms::vault::short_hash;
 use manifest::{Change, Document, Manifest, Operation};
 use prost_types::FieldMask;
+use serde_json::json;
 use types::{Cause, KeyName, NamespaceName, Refusal};
 use vault_role::Role;
 
 use super::Migration;
 use super::callers::Access;
+use super::client::Data;
 use super::login_policies::{LoginPolicies, Section};
 use crate::report::{Action, Item, Urgency};
 
@@ -31,6 +34,8 @@ use crate::report::{Action, Item, Urgency};
 pub(super) const PLAN_KEYS_MAX: usize = 5_000;
 /// The source of the policies that all logins share.
 const LOGIN_POLICIES: &str = "the policies of the logins";
+/// The entry of a mount's `vault_options` that records which of its roles `apply` has moved.
+const MOVED_OPTION: &str = "migrated";
 const APPROVAL_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const APPROVAL_GONE: &str =
     "the approval was deleted, has expired or is void: run the command again to request another";
@@ -149,6 +154,7 @@ impl Plan<'_> {
         loop {
             let errors: Vec<Failure> = match self.compare(connection).await {
                 Ok(mut requests) => {
+                    self.record_roles(&mut requests);
                     let counts = (requests.steps.len(), requests.changes.len());
                     let new_keys = self.steps.iter().filter_map(|step| Some((step, step.new_key.as_ref()?)));
                     for (step, key) in new_keys.take(PLAN_KEYS_MAX) {
@@ -188,6 +194,26 @@ impl Plan<'_> {
             manifest.declare(&document, LOGIN_POLICIES)?;
         }
         manifest::plan(connection, &manifest, false).await
+    }
+
+    /// Records the new PKI roles in their mounts, so that a later run can tell that a profile was deleted. These
+    /// requests come last, so an interrupted run records no role that has never had a profile.
+    fn record_roles(&self, requests: &mut manifest::Plan) {
+        let mut mounts = BTreeMap::new();
+        for SourceRole { mount, path, name, .. } in &self.roles {
+            let step = self.steps.iter().find(|it| it.item.path == *path && !it.documents.is_empty());
+            let (moved, hash) = (moved_roles(mount), short_hash(name));
+            if let Some(step) = step.filter(|_| !moved.contains(&hash)) {
+                mounts.entry(mount.path.clone()).or_insert_with(|| (step.source(), moved)).1.push(hash);
+            }
+        }
+        for (path, (source, roles)) in mounts {
+            let vault_options = [(MOVED_OPTION.to_owned(), json!({"roles": roles}).to_string())].into();
+            let mount = Some(Mount { path, vault_options, ..Mount::default() });
+            let update_mask = mask(&[&format!("vault_options.{MOVED_OPTION}")]);
+            let request = UpdateMountRequest { mount, update_mask, ..Default::default() };
+            add_request(requests, types::Action::UpdateMount, &request, source);
+        }
     }
 
     /// Fails the items whose sources start the messages of `errors`. Returns an error that belongs to no item.
@@ -232,6 +258,12 @@ impl Plan<'_> {
             }
         }
     }
+}
+
+/// Returns the short hashes of the names of the PKI roles that earlier runs moved to a mount.
+pub(super) fn moved_roles(mount: &Mount) -> Vec<String> {
+    let record = mount.vault_options.get(MOVED_OPTION).and_then(|json| serde_json::from_str::<Data>(json).ok());
+    record.unwrap_or_default().list("roles")
 }
 
 /// Appends a request that no document describes.

@@ -29,7 +29,7 @@ const LINE_BYTES_MAX: u64 = 64 << 20;
 const PENDING_BYTES_MAX: usize = 32 << 20;
 /// So many of the largest requests fit into one call.
 const CALL_REQUESTS_MAX: usize = 32;
-/// The most distinct failures that are listed for a caller.
+/// The most distinct failures, and unchecked fields, that are listed for a caller.
 const FAILURES_MAX: usize = 100;
 const NOT_SHOWN: &str = "The log does not show credentials, sizes or stored data, so they were not checked. Neither \
                          were source addresses, rate limits and budgets.";
@@ -182,7 +182,8 @@ impl CallerReport {
         if error.is_empty() {
             let is_for_certificate =
                 engine == "pki" && request.path.split('/').any(|it| matches!(it, "issue" | "sign"));
-            self.unchecked_fields.extend(hashed.iter().filter(|_| is_for_certificate).cloned());
+            let room = FAILURES_MAX.saturating_sub(self.unchecked_fields.len());
+            self.unchecked_fields.extend(hashed.iter().filter(|_| is_for_certificate).take(room).cloned());
             return;
         }
         self.failing_requests += count;

@@ -109,16 +109,17 @@ pub(super) async fn plan(
         let is_shadowing = existing.is_none()
             && (by_id.get(name.as_str()).is_some_and(|key| key.vault_name.is_empty() && is_native(key))
                 || aliases.iter().any(|alias| short_name(&alias.name) == name));
+        // A second copy would escape whatever restricts the first.
         let deleted = [hashed, plain].into_iter().filter_map(|id| by_id.get(id.as_str())).find(|key| {
             key.labels.get(MOUNT_LABEL) == Some(&label)
                 && key.labels.contains_key(IMPORTED_LABEL)
-                && key.destroy_time.or(key.scheduled_destroy_time).is_some()
+                && (key.vault_name.is_empty() || key.destroy_time.or(key.scheduled_destroy_time).is_some())
         });
         let deleted = deleted.filter(|_| existing.is_none());
         let step = source.and_then(|source| {
             if let Some(key) = deleted {
-                let message =
-                    format!("it was imported as {} and then deleted here: restore that, or exclude it", key.name);
+                let advice = "undo that with `chancery key restore` or `key update --vault-name`, or exclude it";
+                let message = format!("its import, {}, was deleted or lost its Vault name: {advice}", key.name);
                 return Err(Failure::new(Exit::Conflict, message));
             }
             if is_shadowing {

@@ -2,39 +2,48 @@
 //! the key, the message and random bytes, so a weak random source alone does not leak the key.
 
 use aws_lc_rs::encoding::AsDer as _;
-use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1, ECDSA_P384_SHA384_ASN1_SIGNING,
     ECDSA_P521_SHA512_ASN1, ECDSA_P521_SHA512_ASN1_SIGNING, EcdsaKeyPair, EcdsaSigningAlgorithm, KeyPair as _,
     VerificationAlgorithm,
 };
 
-use super::{EncodedKeyPair, HashFunction, SignatureInput, import_digest};
-use crate::{SecretBytes, VerificationError};
+use super::{EncodedKeyPair, HashFunction, SignatureInput, digest_algorithm, import_digest};
+use crate::{SecretBytes, VerificationError, aws_lc, pki_file};
 
 /// A curve and the hash function used with it.
 pub(super) struct Curve {
     signing: &'static EcdsaSigningAlgorithm,
     pub(super) verification: &'static dyn VerificationAlgorithm,
     hash: HashFunction,
+    /// AWS-LC's number for the curve.
+    nid: std::ffi::c_int,
+    /// The curve's object identifier in DER (RFC 5480 §2.1.1.1).
+    oid: &'static [u8],
 }
 
 pub(super) static P256: Curve = Curve {
     signing: &ECDSA_P256_SHA256_ASN1_SIGNING,
     verification: &ECDSA_P256_SHA256_ASN1,
     hash: HashFunction::Sha256,
+    nid: aws_lc_sys::NID_X9_62_prime256v1,
+    oid: &[6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7],
 };
 
 pub(super) static P384: Curve = Curve {
     signing: &ECDSA_P384_SHA384_ASN1_SIGNING,
     verification: &ECDSA_P384_SHA384_ASN1,
     hash: HashFunction::Sha384,
+    nid: aws_lc_sys::NID_secp384r1,
+    oid: &[6, 5, 0x2b, 0x81, 4, 0, 34],
 };
 
 pub(super) static P521: Curve = Curve {
     signing: &ECDSA_P521_SHA512_ASN1_SIGNING,
     verification: &ECDSA_P521_SHA512_ASN1,
     hash: HashFunction::Sha512,
+    nid: aws_lc_sys::NID_secp521r1,
+    oid: &[6, 5, 0x2b, 0x81, 4, 0, 35],
 };
 
 impl Curve {
@@ -56,14 +65,14 @@ impl Curve {
         Ok(pair.public_key().as_der().map_err(|_| VerificationError)?.as_ref().to_vec())
     }
 
+    /// Reads only the private scalar. Parsing the pair would compute the public key again to compare it, which was done
+    /// when the key was generated or imported (ADR 0009).
     pub(super) fn sign(&self, private: &[u8], input: SignatureInput<'_>) -> Result<Vec<u8>, VerificationError> {
-        let pair = EcdsaKeyPair::from_pkcs8(self.signing, private).map_err(|_| VerificationError)?;
-        let signature = match input {
-            // AWS-LC ignores this argument and uses its own random generator.
-            SignatureInput::Message(message) => pair.sign(&SystemRandom::new(), message),
-            SignatureInput::Digest(digest) => pair.sign_digest(&import_digest(self.hash, digest)?),
+        let digest = match input {
+            SignatureInput::Message(message) => aws_lc_rs::digest::digest(digest_algorithm(self.hash), message),
+            SignatureInput::Digest(digest) => import_digest(self.hash, digest)?,
         };
-        Ok(signature.map_err(|_| VerificationError)?.as_ref().to_vec())
+        aws_lc::ecdsa_sign(self.nid, pki_file::ec_scalar(private, self.oid).ok_or(VerificationError)?, digest.as_ref())
     }
 }
 
@@ -186,6 +195,28 @@ mod tests {
 
     fn value(tag: u8, content: &[u8]) -> Vec<u8> {
         [&[tag, u8::try_from(content.len()).expect("short")][..], content].concat()
+    }
+
+    #[test]
+    fn signing_needs_a_valid_scalar_on_the_named_curve() {
+        let (curves, input) = ([&P256, &P384, &P521], SignatureInput::Message(b"message"));
+        for curve in curves {
+            let pair = curve.generate().expect("generates");
+            let private = pair.private.expose();
+            let signature = curve.sign(private, input).expect("signs");
+            let public = aws_lc_rs::signature::UnparsedPublicKey::new(curve.verification, &pair.public);
+            assert!(public.verify(b"message", &signature).is_ok());
+            assert_eq!(curves.iter().filter(|other| other.sign(private, input).is_ok()).count(), 1);
+            assert!((0..private.len()).all(|length| curve.sign(&private[..length], input).is_err()));
+
+            let scalar = pki_file::ec_scalar(private, curve.oid).expect("has a scalar");
+            let start = private.windows(scalar.len()).position(|window| window == scalar).expect("contains it");
+            for byte in [0, 0xff] {
+                let mut out_of_range = private.to_vec();
+                out_of_range[start..start + scalar.len()].fill(byte);
+                assert!(curve.sign(&out_of_range, input).is_err(), "{byte}");
+            }
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Application key pairs: signatures and RSA-OAEP decryption.
 //!
-//! A private key is a PKCS#8 document (RFC 5208) in memory that the caller manages. It is parsed for each operation,
+//! A private key is a PKCS#8 document (RFC 5208) in memory that the caller manages. It is loaded for each operation,
 //! and AWS-LC zeroizes its copy when the call ends. Between calls, the key therefore exists only in locked memory (see
 //! ADR 0009 for measurements).
 //!
@@ -223,7 +223,8 @@ impl SignatureScheme {
         }
     }
 
-    /// Signs with a PKCS#8 private key. ECDSA, PSS and ML-DSA signatures are randomized.
+    /// Signs with a PKCS#8 private key that [`KeyType`] has generated or checked. ECDSA, PSS and ML-DSA signatures are
+    /// randomized.
     ///
     /// # Errors
     /// Fails if the key does not match the scheme, or the digest length does not match the scheme's hash.

@@ -7,7 +7,6 @@
 //! plaintext and the shared secret without zeroizing them, which would leave the root key in the memory of a sealed
 //! node. The tests check interoperability with rustls, age and Python's `cryptography`.
 
-mod aws_lc;
 pub mod x25519;
 pub(crate) mod xwing;
 

@@ -5,9 +5,9 @@
 use aws_lc_rs::kem::{DecapsulationKey, EncapsulationKey, ML_KEM_768, SharedSecret};
 use zeroize::Zeroizing;
 
-use super::aws_lc::{self, ML_KEM_PUBLIC_BYTES};
 use super::{Context, x25519};
 use crate::aead::Cipher;
+use crate::aws_lc::{self, ML_KEM_PUBLIC_BYTES};
 use crate::{Secret, VerificationError, entropy};
 
 /// Length of a public key: the ML-KEM encapsulation key, then the X25519 key.

@@ -112,6 +112,14 @@ pub(super) fn unwrap_pkcs8(key: &[u8]) -> Option<SecretBytes> {
     Some(encode(SEQUENCE, &parts))
 }
 
+/// Returns the private scalar in a PKCS#8 key, if the key names the curve whose DER object identifier is `curve`.
+pub(crate) fn ec_scalar<'a>(key: &'a [u8], curve: &[u8]) -> Option<&'a [u8]> {
+    let members = fields(key)?;
+    let is_on_curve = members.get(1)?.content.strip_prefix(EC_PUBLIC_KEY)? == curve;
+    let scalar = fields(members.get(2)?.content)?.into_iter().nth(1)?;
+    (is_on_curve && scalar.tag == OCTET_STRING).then_some(scalar.content)
+}
+
 pub(super) fn pkcs1_to_spki(key: &[u8]) -> Vec<u8> {
     encode(SEQUENCE, &[RSA_ENCRYPTION, encode(BIT_STRING, &[&[0], key]).expose()]).dangerous_into_vec()
 }

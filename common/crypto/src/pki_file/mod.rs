@@ -12,6 +12,7 @@ mod pem;
 mod pkcs12;
 
 use self::der::Kind;
+pub(crate) use self::der::ec_scalar;
 pub use self::pkcs12::Keystore;
 use crate::SecretBytes;
 

@@ -297,4 +297,15 @@ actions! {
     SetSvidRoot = "AuthorityService"."SetSvidRoot", Mutate, Approval;
     EvaluateVaultRequests = "MountService"."EvaluateVaultRequests", Read, Exempt;
     GetBudgetUsage = "SecurityService"."GetBudgetUsage", Read, Exempt;
+    CreateKmipObject = "KmipService"."CreateKmipObject", Mutate, Grant;
+    ImportKmipObject = "KmipService"."ImportKmipObject", Mutate, Approval;
+    LocateKmipObjects = "KmipService"."LocateKmipObjects", Read, Exempt;
+    GetKmipObject = "KmipService"."GetKmipObject", Read, Exempt;
+    UpdateKmipObject = "KmipService"."UpdateKmipObject", Mutate, Grant;
+    DestroyKmipObject = "KmipService"."DestroyKmipObject", Mutate, Delegable;
+    ExportKmipObject = "KmipService"."ExportKmipObject", Use, Grant;
+    EncryptWithKmipObject = "KmipService"."EncryptWithKmipObject", Use, Grant;
+    DecryptWithKmipObject = "KmipService"."DecryptWithKmipObject", Use, Grant;
+    UseSharedKmipObject = "KmipService"."UseSharedKmipObject", Use, Grant;
+    ReportUnsynced = "AuditService"."ReportUnsynced", Mutate, Approval;
 }

@@ -32,5 +32,9 @@ pub(super) async fn invoke_draft<D: 'static, Q: KeyRequest>(
 }
 
 fn existing(key: Option<Key>) -> Result<Key, Refusal> {
-    key.ok_or_else(|| Refusal::new(Reason::NotFound, "encryption key not found"))
+    let key = key.ok_or_else(|| Refusal::new(Reason::NotFound, "encryption key not found"))?;
+    if key.kind.algorithm.purpose() == kms::Purpose::Kmip {
+        return Err(Refusal::new(Reason::WrongPurpose, "the key is a KMIP object: manage it with `chancery key`"));
+    }
+    Ok(key)
 }

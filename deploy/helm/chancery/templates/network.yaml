@@ -19,6 +19,9 @@ spec:
     {{- if .Values.aws.enabled }}
     - { name: aws, port: 7449 }
     {{- end }}
+    {{- if .Values.kmip.enabled }}
+    - { name: kmip, port: 5696 }
+    {{- end }}
 {{- range until (int .Values.nodes.replicas) }}
 ---
 # Each node has its own Service, whose address outlives the pod. The name from a headless Service would lead to the old
@@ -48,6 +51,9 @@ spec:
     {{- end }}
     {{- if .Values.aws.enabled }}
     - ports: [{ port: 7449 }]
+    {{- end }}
+    {{- if .Values.kmip.enabled }}
+    - ports: [{ port: 5696 }]
     {{- end }}
     - from: [{ podSelector: { matchLabels: {{ $labels }} } }]
       ports: [{ port: 7444 }]

@@ -71,6 +71,9 @@ spec:
             {{- if .Values.aws.enabled }}
             - { name: CHANCERY_AWS_LISTEN, value: "0.0.0.0:7449" }
             {{- end }}
+            {{- if .Values.kmip.enabled }}
+            - { name: CHANCERY_KMIP_LISTEN, value: "0.0.0.0:5696" }
+            {{- end }}
             {{- range $variable, $value := dict "AWS_ENDPOINT_URL" .Values.s3.endpoint "AWS_REGION" .Values.s3.region
               "AWS_CA_BUNDLE" .Values.s3.caFile }}
             {{- if $value }}
@@ -90,6 +93,9 @@ spec:
             {{- end }}
             {{- if .Values.aws.enabled }}
             - { name: aws, containerPort: 7449 }
+            {{- end }}
+            {{- if .Values.kmip.enabled }}
+            - { name: kmip, containerPort: 5696 }
             {{- end }}
           # Ready if the node can serve requests: it has joined, and is not sealed, drained or partitioned.
           readinessProbe: { httpGet: { path: /readyz, port: health }, periodSeconds: 3, timeoutSeconds: 3 }

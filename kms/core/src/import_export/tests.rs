@@ -99,7 +99,8 @@ fn trailing_pem_cannot_override_der_recipient() {
 
 #[test]
 fn imported_secret_must_have_valid_length() {
-    for algorithm in Algorithm::ALL.iter().copied() {
+    // KMIP's secret data can have any length that fits in locked memory.
+    for algorithm in Algorithm::ALL.iter().copied().filter(|algorithm| *algorithm != Algorithm::KmipSecretData) {
         let Some((min, bytes)) = algorithm.secret_lengths().map(|lengths| lengths.into_inner()) else { continue };
         let secret: Vec<u8> = (0..=u8::MAX).cycle().take(bytes).collect();
         for secret in [&secret[..min], &secret] {

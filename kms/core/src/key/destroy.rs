@@ -58,6 +58,7 @@ impl Key {
     pub fn destroy(&mut self, stamp: ChangeStamp) {
         (self.enabled, self.rotation, self.scheduled_destruction) = (false, None, None);
         (self.destroyed, self.revision) = (Some(stamp.now), stamp.revision);
+        self.kmip.iter_mut().for_each(|object| object.forget_secret());
     }
 }
 

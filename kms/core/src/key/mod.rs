@@ -2,12 +2,14 @@
 //! unchanged on error.
 
 mod destroy;
+mod kmip;
 mod vault;
 
 use serde::{Deserialize, Serialize};
 use types::limits::{KEY_DESCRIPTION_CHARS_MAX, KEY_VERSION_STEP, KEY_VERSIONS_MAX};
 use types::{Budget, KeyId, Labels, Millis, Reason, Refusal, Revision, Time};
 
+use crate::kmip::KmipObject;
 use crate::masking::MaskingSettings;
 use crate::rotation::PrimaryVersion;
 use crate::vault::{ROTATE_AFTER_USES, VaultSettings};
@@ -82,6 +84,9 @@ pub struct Key {
     /// The key policy that AWS's clients stored, or empty. It has no effect: see [`crate::aws::check_key_policy`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub aws_key_policy: String,
+    /// The KMIP object that the key holds. Set exactly if its purpose is KMIP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kmip: Option<Box<KmipObject>>,
 }
 
 /// The cluster time and Raft log index at which a change is applied.
@@ -122,7 +127,14 @@ impl Key {
             budget,
             shared_budget,
             aws_key_policy,
+            mut kmip,
         } = settings;
+        if kmip.is_some() != (algorithm.purpose() == Purpose::Kmip) {
+            return Err(Refusal::invalid(format!(
+                "only a KMIP client creates {algorithm} keys: choose another algorithm"
+            )));
+        }
+        kmip.iter_mut().for_each(|object| object.created = revision);
         check_budget(algorithm, budget)?;
         check_budget(algorithm, shared_budget)?;
         check_description(&description)?;
@@ -170,6 +182,7 @@ impl Key {
             budget,
             shared_budget,
             aws_key_policy,
+            kmip,
         };
         Ok((key, KeyVersion::new(RotationCause::Created, material, now, revision)))
     }
@@ -177,8 +190,12 @@ impl Key {
     /// Returns the number of the next version. The new version's material must be wrapped for this number.
     ///
     /// # Errors
-    /// Returns `LimitExceeded` if the key has reached the maximum number of versions.
+    /// Returns `LimitExceeded` if the key has reached the maximum number of versions, and `WrongPurpose` if it holds a
+    /// KMIP object.
     pub fn next_version(&self) -> Result<u32, Refusal> {
+        if self.kmip.is_some() {
+            return Err(kmip::has_one_version());
+        }
         let next = self.last_version.checked_add(1).filter(|_| self.version_count < KEY_VERSIONS_MAX);
         next.ok_or_else(|| {
             let message = format!("the key has reached the limit of {KEY_VERSIONS_MAX} versions: create a new key");
@@ -552,8 +569,11 @@ fn check_description(text: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Refuses automatic rotation of a masking key.
+/// Refuses automatic rotation of a masking key or a KMIP object.
 fn check_automatic_rotation(algorithm: Algorithm, is_requested: bool) -> Result<(), Refusal> {
+    if is_requested && algorithm.purpose() == Purpose::Kmip {
+        return Err(kmip::has_one_version());
+    }
     if is_requested && algorithm.purpose().is_masking() {
         return Err(Refusal::invalid(format!(
             "{algorithm} keys cannot rotate automatically, because values masked with different versions do not match: \

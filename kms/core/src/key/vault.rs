@@ -121,6 +121,9 @@ impl Key {
         min_encryption_version: Option<u32>,
         rotation_paused: Option<bool>,
     ) -> Result<Option<Box<VaultSettings>>, Refusal> {
+        if self.kmip.is_some() && matches!(name, Some(Some(_))) {
+            return Err(Refusal::new(Reason::WrongPurpose, "a KMIP object cannot have a name in a Vault mount"));
+        }
         if min_encryption_version.is_some_and(|min| min > self.primary) {
             let message =
                 format!("the minimum encryption version can be at most the primary version, {}", self.primary);

@@ -189,6 +189,9 @@ impl UsagePolicy {
                 format!("{algorithm} keys cannot have usage limits: encryption with the public key is not counted");
             return Err(Refusal::invalid(message));
         }
+        if self.is_counted() && algorithm.purpose() == Purpose::Kmip {
+            return Err(Refusal::invalid("a KMIP object cannot have usage limits, because its client uses it locally"));
+        }
         if !rotate_after.is_unlimited()
             && let Some(hard_limit) = usage_limit.bytes.filter(|hard_limit| *hard_limit < ROTATE_AFTER_BYTES_MIN)
         {

@@ -17,6 +17,7 @@ pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>) {
     let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
     tasks.spawn("erasure", erasure::run(unsealed()));
     tasks.spawn("usage quota", quota::run_fetches(node(), unsealed()));
+    tasks.spawn("budget blocks", kernel::pipeline::budget::release_blocks(unsealed()));
     tasks.spawn("key activity", key_activity::run(unsealed()));
 
     // These are idle unless this node is the leader.

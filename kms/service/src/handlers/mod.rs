@@ -2,4 +2,5 @@
 
 pub(crate) mod crypto;
 pub(crate) mod keys;
+mod kmip;
 pub(crate) mod subjects;

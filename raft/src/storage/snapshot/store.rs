@@ -1,5 +1,5 @@
 //! The snapshot directory. It contains at most two complete snapshots, named by log position, and at most one partially
-//! received snapshot.
+//! received snapshot and one obsolete snapshot that is being removed.
 //!
 //! A corrupt snapshot is quarantined: it is renamed to `.damaged` instead of being deleted, and is then ignored. Any
 //! other read error is returned and leaves the file in place. The log is only purged up to snapshots that have
@@ -25,6 +25,9 @@ pub(crate) const RETAINED_SNAPSHOTS: usize = 2;
 const COMPLETE_EXTENSION: &str = "snapshot";
 /// File extension of partially received snapshots.
 const INCOMING_EXTENSION: &str = "incoming";
+/// How much of an obsolete snapshot is freed at a time, about once a second. A disk that discards freed blocks stalls
+/// the log's syncs in proportion to their number (200 ms or more for 600 MiB on a virtual disk).
+const SHRINK_BYTES: u64 = 8 << 20;
 
 /// This node's snapshots. Clones share the same state. All methods block.
 #[derive(Clone)]
@@ -40,6 +43,8 @@ struct Shared {
     verified: Mutex<BTreeSet<SnapshotPosition>>,
     /// Set when a snapshot is quarantined, to request a replacement.
     needs_replacement: AtomicBool,
+    /// The obsolete snapshot that is still on disk, under a temporary name. The lock is held while it is shortened.
+    obsolete: Mutex<Option<PathBuf>>,
 }
 
 /// A complete and synced snapshot file, either in the store or received but not yet installed.
@@ -82,7 +87,8 @@ impl SnapshotStore {
             }
         }
         let (temp_counter, verified, needs_replacement) = (AtomicU64::new(0), Mutex::default(), AtomicBool::new(false));
-        Ok(Self { shared: Arc::new(Shared { dir, cipher, temp_counter, verified, needs_replacement }) })
+        let shared = Shared { dir, cipher, temp_counter, verified, needs_replacement, obsolete: Mutex::default() };
+        Ok(Self { shared: Arc::new(shared) })
     }
 
     /// Returns the newest snapshot that passes full verification. Quarantines newer ones that do not.
@@ -143,8 +149,19 @@ impl SnapshotStore {
         self.shared.needs_replacement.store(false, Ordering::Relaxed);
     }
 
-    /// Removes all quarantined snapshots.
-    pub(crate) fn remove_quarantined(&self) -> io::Result<()> {
+    /// Returns whether [`Self::shrink_obsolete`] has work to do. Does not block.
+    pub(crate) fn has_obsolete(&self) -> bool {
+        self.shared.obsolete.try_lock().is_some_and(|obsolete| obsolete.is_some())
+    }
+
+    /// Frees the next part of the obsolete snapshot, or all of it if `is_urgent`.
+    pub(crate) fn shrink_obsolete(&self, is_urgent: bool) -> io::Result<()> {
+        shrink(&mut self.shared.obsolete.lock(), if is_urgent { u64::MAX } else { SHRINK_BYTES })
+    }
+
+    /// Removes the obsolete snapshot and all quarantined ones.
+    pub(crate) fn remove_unused(&self) -> io::Result<()> {
+        self.shrink_obsolete(true)?;
         for entry in fs::read_dir(&self.shared.dir)? {
             let path = entry?.path();
             if path.extension().is_some_and(|extension| extension == "damaged") {
@@ -164,15 +181,16 @@ impl SnapshotStore {
         }
     }
 
-    /// Creates a new snapshot file with a temporary name.
+    /// Creates a new snapshot file with a temporary name, after freeing the space of the obsolete one.
     pub(crate) fn create_temporary(&self, meta: &SnapshotMeta) -> io::Result<(SnapshotWriter, SnapshotFile)> {
+        self.shrink_obsolete(true)?;
         let number = self.shared.temp_counter.fetch_add(1, Ordering::Relaxed);
         let path = self.shared.dir.join(format!("{number}.tmp"));
         let writer = SnapshotWriter::create(&path, self.shared.cipher.clone(), meta)?;
         Ok((writer, SnapshotFile { path, meta: meta.clone() }))
     }
 
-    /// Verifies a finished snapshot, moves it into the store, and removes all but the newest two.
+    /// Verifies a finished snapshot, moves it into the store, and starts to remove all but the newest two.
     pub(crate) fn insert(&self, file: &SnapshotFile) -> io::Result<SnapshotFile> {
         let position = SnapshotPosition::from_meta(&file.meta);
         self.reader(file)?.verify()?;
@@ -218,9 +236,11 @@ impl SnapshotStore {
         Ok(older.next_index.checked_sub(1))
     }
 
-    /// Checks that every record of every stored snapshot can be decrypted.
+    /// Checks that every record of every stored snapshot can be decrypted, and removes the obsolete snapshot, so that
+    /// no unchecked one is left.
     pub(crate) fn verify_all(&self) -> io::Result<()> {
-        self.positions()?.into_iter().try_for_each(|position| self.reader_at(position)?.0.verify().map(drop))
+        self.positions()?.into_iter().try_for_each(|position| self.reader_at(position)?.0.verify().map(drop))?;
+        self.shrink_obsolete(true)
     }
 
     fn verify(&self, position: SnapshotPosition) -> io::Result<SnapshotFile> {
@@ -250,8 +270,11 @@ impl SnapshotStore {
             // Removal truncates the file in steps, so first give it a temporary name that is cleaned up after a crash.
             let number = self.shared.temp_counter.fetch_add(1, Ordering::Relaxed);
             let path = self.shared.dir.join(format!("{number}.tmp"));
+            let mut obsolete = self.shared.obsolete.lock();
+            shrink(&mut obsolete, u64::MAX)?;
             durable::publish(&self.path(position), &path)?;
-            durable::remove(&path)?;
+            *obsolete = Some(path);
+            shrink(&mut obsolete, SHRINK_BYTES)?;
         }
         let newest = self.positions()?.last().copied();
         for (path, position) in self.list_incoming()? {
@@ -308,11 +331,72 @@ impl SnapshotPosition {
     }
 }
 
+/// Frees up to `bytes_max` bytes of `file`, and clears it once it is gone.
+fn shrink(file: &mut Option<PathBuf>, bytes_max: u64) -> io::Result<()> {
+    match file.as_ref().map(|path| durable::shrink(path, bytes_max)) {
+        Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Some(Ok(false)) => {}
+        _ => *file = None,
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testkit::{config, snapshot_store};
     use crate::type_config::{StoredMembership, log_id};
+
+    fn add_snapshot(store: &SnapshotStore, index: u64) -> PathBuf {
+        let meta = SnapshotMeta { last_log_id: Some(log_id(1, index)), last_membership: StoredMembership::default() };
+        let (writer, file) = store.create_temporary(&meta).unwrap();
+        writer.finish().unwrap();
+        store.insert(&file).unwrap().path
+    }
+
+    /// Returns a store whose obsolete snapshot had three times `SHRINK_BYTES`.
+    fn store_with_large_obsolete_snapshot(dir: &Path) -> SnapshotStore {
+        let store = snapshot_store(&config(dir));
+        let oldest = add_snapshot(&store, 1);
+        fs::OpenOptions::new().write(true).open(oldest).unwrap().set_len(3 * SHRINK_BYTES).unwrap();
+        add_snapshot(&store, 2);
+        add_snapshot(&store, 3);
+        store
+    }
+
+    fn temporary_sizes(store: &SnapshotStore) -> Vec<u64> {
+        let paths = fs::read_dir(&store.shared.dir).unwrap().map(|entry| entry.unwrap().path());
+        let temporary = paths.filter(|path| path.extension().is_some_and(|extension| extension == "tmp"));
+        temporary.map(|path| fs::metadata(path).unwrap().len()).collect()
+    }
+
+    #[test]
+    fn large_obsolete_snapshot_is_freed_in_steps() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = store_with_large_obsolete_snapshot(dir.path());
+        for left in [2 * SHRINK_BYTES, SHRINK_BYTES] {
+            assert_eq!((temporary_sizes(&store), store.has_obsolete()), (vec![left], true));
+            store.shrink_obsolete(false).unwrap();
+        }
+        assert_eq!((temporary_sizes(&store), store.has_obsolete()), (vec![], false));
+        assert_eq!(store.positions().unwrap().len(), RETAINED_SNAPSHOTS);
+    }
+
+    #[test]
+    fn erasure_verification_next_snapshot_and_restart_free_all_of_it() {
+        let actions: [fn(&SnapshotStore, &Path); 4] = [
+            |store, _| store.remove_unused().unwrap(),
+            |store, _| store.verify_all().unwrap(),
+            |store, _| drop(add_snapshot(store, 4)),
+            |_, dir| drop(snapshot_store(&config(dir))),
+        ];
+        for action in actions {
+            let dir = tempfile::tempdir().unwrap();
+            let store = store_with_large_obsolete_snapshot(dir.path());
+            action(&store, dir.path());
+            assert_eq!(temporary_sizes(&store), [0; 0]);
+        }
+    }
 
     #[test]
     fn only_corruption_quarantines_snapshot() {

@@ -55,6 +55,8 @@ class Algorithm(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ALGORITHM_RSA_SIGN_4096: _ClassVar[Algorithm]
     ALGORITHM_ECDSA_P521_SHA_512: _ClassVar[Algorithm]
     ALGORITHM_VAULT_XCHACHA20_POLY1305: _ClassVar[Algorithm]
+    ALGORITHM_KMIP_AES: _ClassVar[Algorithm]
+    ALGORITHM_KMIP_SECRET_DATA: _ClassVar[Algorithm]
 
 class SignatureFormat(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -123,6 +125,8 @@ ALGORITHM_RSA_SIGN_3072: Algorithm
 ALGORITHM_RSA_SIGN_4096: Algorithm
 ALGORITHM_ECDSA_P521_SHA_512: Algorithm
 ALGORITHM_VAULT_XCHACHA20_POLY1305: Algorithm
+ALGORITHM_KMIP_AES: Algorithm
+ALGORITHM_KMIP_SECRET_DATA: Algorithm
 SIGNATURE_FORMAT_UNSPECIFIED: SignatureFormat
 SIGNATURE_FORMAT_DER: SignatureFormat
 SIGNATURE_FORMAT_RAW: SignatureFormat

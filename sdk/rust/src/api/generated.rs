@@ -733,6 +733,18 @@ service! {
 }
 
 service! {
+    /// Stores the keys and secrets of KMIP's clients. Each object is a key in a namespace, and belongs to one client.
+    ///
+    /// A request names an object by `parent`, which is `namespaces/{ns}`, and its `identifier`. Another client's object is
+    /// NOT_FOUND unless a policy also allows the caller `UseSharedKmipObject`. The calls that use an object's secret work
+    /// only through the KMIP port.
+    Kmip in kms, from kmip;
+    /// Stores an object of another server for a client, with its identifier, state and attributes. Fails with
+    /// ALREADY_EXISTS if that client has an object with the identifier.
+    mutate import(ImportKmipObjectRequest) -> KmipObject;
+}
+
+service! {
     /// Masks values with format-preserving encryption, deterministic encryption or one-way tokens (docs/spec/masking.md).
     /// The key's algorithm selects which. Equal values give equal results under the same key version and tweak.
     ///

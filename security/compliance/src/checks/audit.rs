@@ -23,11 +23,18 @@ pub(super) static CHECKS: &[Check] = &[
         id: "audit-completeness",
         title: "No audit records were lost in the last year",
         description: "Fails for a log that lost committed records in the last 365 days, because its node was removed \
-                      or a file was deleted before another node had copied them. The records cannot be recovered, so \
-                      document the loss in an exception.",
+                      or a file was deleted before another node had copied them, or that may have lost unsynced \
+                      records. The records cannot be recovered, so document the loss in an exception.",
         remediation: "chancery security compliance exception create NAME --check audit-completeness --owner OWNER --reason \
                       REASON --duration 365d",
         rule: audit_completeness,
+    },
+    Check {
+        id: "audit-durability",
+        title: "Audit records are synced before calls are answered",
+        description: "Fails if `deferred_audit_sync` is on, because a power cut can then lose the last records.",
+        remediation: "chancery security settings --deferred-audit-sync off",
+        rule: audit_durability,
     },
     Check {
         id: "audit-retention",
@@ -83,8 +90,14 @@ fn audit_integrity(facts: &Facts) -> Outcome {
 fn audit_completeness(facts: &Facts) -> Outcome {
     Outcome::each("audit logs", &facts.logs, |log| {
         let (count, time) = log.lost.filter(|(_, time)| facts.time.since(*time) <= YEAR)?;
+        let count = if count == 0 { "an unknown number".to_owned() } else { count.to_string() };
         Some((&log.resource, format!("lost records from {time} or earlier: {count}")))
     })
+}
+
+fn audit_durability(facts: &Facts) -> Outcome {
+    let value = if facts.defers_audit_sync { "on" } else { "off" };
+    Outcome::cluster(!facts.defers_audit_sync, format!("The setting `deferred_audit_sync` is {value}."))
 }
 
 fn audit_retention(facts: &Facts) -> Outcome {

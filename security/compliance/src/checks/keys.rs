@@ -14,7 +14,8 @@ pub(super) static CHECKS: &[Check] = &[
         id: "key-rotation",
         title: "Encryption keys rotate at least yearly",
         description: "Fails for an enabled symmetric encryption key that has no rotation period, or one over 365 \
-                      days, or whose rotation is paused. Masking keys never rotate by themselves and are not examined.",
+                      days, or whose rotation is paused. Masking keys and KMIP objects never rotate by themselves and \
+                      are not examined.",
         remediation: "chancery key update KEY --rotation-period 365d --namespace NAMESPACE",
         rule: key_rotation,
     },
@@ -30,7 +31,7 @@ pub(super) static CHECKS: &[Check] = &[
         id: "key-age",
         title: "No key version is primary for over two years",
         description: "Fails for an enabled key whose primary version has been primary for more than 730 days. Masking \
-                      keys are not examined.",
+                      keys and KMIP objects are not examined.",
         remediation: "chancery key rotate KEY --namespace NAMESPACE",
         rule: key_age,
     },
@@ -57,7 +58,7 @@ pub(super) static CHECKS: &[Check] = &[
         id: "key-export",
         title: "Keys cannot be exported",
         description: "Fails for a key that was created as exportable. The setting is permanent, so move the data to a \
-                      new key and destroy the old one.",
+                      new key and destroy the old one. KMIP objects, which their clients read, are not examined.",
         remediation: "chancery key create NEW_KEY --namespace NAMESPACE && chancery key disable KEY --namespace \
                       NAMESPACE && chancery key destroy KEY --namespace NAMESPACE",
         rule: key_export,
@@ -98,8 +99,8 @@ fn key_rotation_on_time(facts: &Facts) -> Outcome {
 }
 
 fn key_age(facts: &Facts) -> Outcome {
-    let keys = enabled(facts).filter(|key| key.kind != KeyKind::Masking);
-    Outcome::each("enabled keys other than masking keys", keys, |key| {
+    let keys = enabled(facts).filter(|key| !matches!(key.kind, KeyKind::Masking | KeyKind::Kmip));
+    Outcome::each("enabled keys other than masking keys and KMIP objects", keys, |key| {
         let age = facts.time.since(key.primary_since);
         (age > KEY_AGE_MAX).then(|| (&key.resource, format!("has had the same primary version for {age}")))
     })
@@ -118,7 +119,8 @@ fn key_strength(facts: &Facts) -> Outcome {
 }
 
 fn key_export(facts: &Facts) -> Outcome {
-    Outcome::each("keys", &facts.keys, |key| key.is_exportable.then(|| (&key.resource, "is exportable".to_owned())))
+    let keys = facts.keys.iter().filter(|key| key.kind != KeyKind::Kmip);
+    Outcome::each("keys", keys, |key| key.is_exportable.then(|| (&key.resource, "is exportable".to_owned())))
 }
 
 fn key_destruction_delay(facts: &Facts) -> Outcome {

@@ -48,6 +48,8 @@ const BREAKS: &[(&str, Change)] = &[
     ("audit-integrity", |f| f.logs[0].integrity = Integrity::Altered(7)),
     ("audit-integrity", |f| f.logs[0].integrity = Integrity::UnavailableSince(days_ago(1))),
     ("audit-completeness", |f| f.logs[0].lost = Some((3, days_ago(364)))),
+    ("audit-completeness", |f| f.logs[0].lost = Some((0, days_ago(1)))),
+    ("audit-durability", |f| f.defers_audit_sync = true),
     // An archive satisfies the retention check, so that check fails only without one.
     ("audit-retention audit-archive", |f| (f.local.archive_interval, f.local.audit_max_age) = (None, DAY)),
     ("audit-archive", |f| f.local.archive_interval = None),
@@ -101,6 +103,7 @@ fn compliant() -> Facts {
     };
     let unrotated = Key { primary_since: days_ago(2_000), rotation_period: None, rotation_due: None, ..key.clone() };
     let masking_key = Key { kind: KeyKind::Masking, card_reveal: Some((8, 4)), ..unrotated.clone() };
+    let kmip_object = Key { kind: KeyKind::Kmip, ..unrotated.clone() };
     let disabled_key = Key { is_enabled: false, is_short: true, waiting_period: None, ..unrotated };
     let node = |id: u32| Node {
         resource: format!("nodes/{id}"),
@@ -133,7 +136,7 @@ fn compliant() -> Facts {
             has_destination: true,
             destination_failing_since: Some(recently),
         },
-        keys: vec![key, masking_key, disabled_key],
+        keys: vec![key, masking_key, kmip_object, disabled_key],
         root_key_since: days_ago(730),
         nodes: (1..=3).map(node).collect(),
         requires_approvals: true,
@@ -161,6 +164,7 @@ fn compliant() -> Facts {
         entries: vec![entry("proxy", Some(MeshMode::Enforce)), entry("billing", None)],
         disabled_rules: Vec::new(),
         enforces_responses: true,
+        defers_audit_sync: false,
         open_findings: vec![Finding {
             resource: "findings/9".into(),
             severity: Severity::Medium,

@@ -26,7 +26,7 @@ impl Algorithm {
     /// Returns true if the key is a shared secret, and false if it is a key pair.
     #[must_use]
     pub const fn is_symmetric(&self) -> bool {
-        matches!(self.family, Family::Encryption(_) | Family::FormatPreserving | Family::Mac)
+        matches!(self.family, Family::Encryption(_) | Family::BlockCipher | Family::Mac | Family::Secret)
     }
 
     /// Returns the `bom-ref` by which keys and certificates refer to the algorithm.
@@ -42,7 +42,8 @@ impl Algorithm {
         const MAC: &[&str] = &["keygen", "tag"];
         let (primitive, functions, mode, padding, curve) = match self.family {
             Family::Encryption(mode) => ("ae", CIPHER, Some(mode), None, None),
-            Family::FormatPreserving => ("block-cipher", CIPHER, Some("other"), None, None),
+            Family::BlockCipher => ("block-cipher", CIPHER, Some("other"), None, None),
+            Family::Secret => ("unknown", &["unknown"][..], None, None, None),
             Family::Mac => ("mac", MAC, None, None, None),
             Family::CurveSignature(curve) => ("signature", SIGNATURE, None, None, Some(curve)),
             Family::RsaSignature(padding) => ("signature", SIGNATURE, None, Some(padding), None),
@@ -75,7 +76,9 @@ impl Algorithm {
 enum Family {
     /// Authenticated encryption, with its CycloneDX mode.
     Encryption(&'static str),
-    FormatPreserving,
+    BlockCipher,
+    /// A secret whose use only its holder knows.
+    Secret,
     Mac,
     /// An elliptic curve signature, with the curve's name.
     CurveSignature(&'static str),
@@ -114,7 +117,7 @@ static ALGORITHMS: &[Algorithm] = &[
     row("RSA_OAEP_4096_SHA_256", Family::RsaEncryption, 4_096, 128, 0),
     row("RSA_AES_KEY_WRAP_3072_SHA_256", Family::RsaEncryption, 3_072, 128, 0),
     row("RSA_AES_KEY_WRAP_4096_SHA_256", Family::RsaEncryption, 4_096, 128, 0),
-    row("FF1_AES_256", Family::FormatPreserving, 256, 256, 5),
+    row("FF1_AES_256", Family::BlockCipher, 256, 256, 5),
     row("AES_256_SIV", Family::Encryption("other"), 512, 256, 5),
     row("HMAC_SHA_256_TOKEN", Family::Mac, 256, 256, 5),
     row("ML_DSA_44", Family::LatticeSignature, 10_496, 128, 2),
@@ -132,6 +135,9 @@ static ALGORITHMS: &[Algorithm] = &[
     row("VAULT_RSA_2048", Family::RsaBoth, 2_048, 112, 0),
     row("VAULT_RSA_3072", Family::RsaBoth, 3_072, 128, 0),
     row("VAULT_RSA_4096", Family::RsaBoth, 4_096, 128, 0),
+    // The client chooses the length, so these have the levels of the shortest one.
+    row("KMIP_AES", Family::BlockCipher, 256, 128, 1),
+    row("KMIP_SECRET_DATA", Family::Secret, 256, 0, 0),
 ];
 
 const fn row(

@@ -12,6 +12,7 @@ use types::detection::EvidenceSource;
 use types::{PathPrefixes, Time};
 
 use super::DAY_HOURS;
+use crate::text::split_once;
 use crate::{Event, EventKind, Outcome, tenant};
 
 /// The memory that an edge is charged in addition to its names.
@@ -223,9 +224,8 @@ fn target_of(event: &Event) -> Option<&str> {
     match (event.kind, &event.source) {
         (EventKind::Traffic, EvidenceSource::Proxy(..)) => event.text("destination"),
         (EventKind::Api, EvidenceSource::Node) => {
-            let is_key_use = event.is_key_operation()
-                && event.resource.starts_with("namespaces/")
-                && event.resource.split('/').nth(2) == Some("keys");
+            let names = event.resource.strip_prefix("namespaces/").and_then(|path| split_once(path, b'/'));
+            let is_key_use = event.is_key_operation() && names.is_some_and(|(_, name)| name.starts_with("keys/"));
             if is_key_use { Some(&event.resource) } else { event.subject.starts_with("spiffe://").then_some("") }
         }
         _ => None,

@@ -17,6 +17,7 @@ types::named_enum! {
     /// The field `first_use`: why the use of a key is new for its caller.
     pub enum FirstUse {
         Sensitive = "sensitive",
+        SensitiveForeign = "sensitive_foreign",
         Learning = "learning",
         Routine = "routine",
         Other = "other",

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use types::Action;
+use types::{Action, PathPrefixes};
 
 use super::kind::Kind;
 use crate::hash::hash;
@@ -17,32 +17,36 @@ const KEY_CHANGES: &[Action] = &[
     Action::DestroyKey,
     Action::ImportKeyVersion,
     Action::ExportKeyVersion,
+    Action::CreateKmipObject,
+    Action::ImportKmipObject,
+    Action::UpdateKmipObject,
+    Action::DestroyKmipObject,
 ];
 
 /// A call by an identity that a node has authenticated.
 pub(super) struct Call<'a> {
     pub(super) event: &'a Event,
-    /// The hashes of the subject, and of the tenant that its rows count against.
+    /// The hash of the subject.
     pub(super) caller: u64,
-    pub(super) tenant: u64,
+    prefixes: &'a PathPrefixes,
     /// The key that the call has used or changed. The data subjects of a namespace count as one key.
     pub(super) key: Option<KeyRef<'a>>,
     /// Whether it has used that key.
     pub(super) is_use: bool,
-    /// The kind of items that it has received, if any.
+    /// The kind of items that it has received, if any, and their number.
     pub(super) kind: Option<Kind>,
+    pub(super) items: u64,
 }
 
-/// A key's resource name, and the hashes of that and of its namespace.
+/// A key's resource name, and its hash.
 pub(super) struct KeyRef<'a> {
     pub(super) name: Cow<'a, str>,
     pub(super) id: u64,
-    pub(super) namespace: u64,
 }
 
 impl<'a> Call<'a> {
     /// Returns `None` for the cluster itself, and for the principals that unrelated callers share.
-    pub(super) fn new(event: &'a Event, config: &Config) -> Option<Self> {
+    pub(super) fn new(event: &'a Event, config: &'a Config) -> Option<Self> {
         let subject = event.subject.as_str();
         if subject.starts_with("nodes/")
             || matches!(subject, "" | "local-admin" | "join-token" | "seal" | "unauthenticated")
@@ -62,19 +66,24 @@ impl<'a> Call<'a> {
         } else {
             None
         };
-        Some(Self {
-            event,
-            caller: hash(&[subject]),
-            tenant: hash(&tenant::of_subject(subject, &config.path_prefixes)),
-            key,
-            is_use,
-            kind,
-        })
+        let items = kind.map_or(0, |_| event.successes());
+        Some(Self { event, caller: hash(&[subject]), prefixes: &config.path_prefixes, key, is_use, kind, items })
+    }
+
+    /// Returns the hash of the tenant that the caller's rows count against.
+    pub(super) fn tenant(&self) -> u64 {
+        hash(&tenant::of_subject(&self.event.subject, self.prefixes))
+    }
+
+    /// Returns whether the caller is a workload of another namespace than the key's.
+    pub(super) fn is_foreign(&self) -> bool {
+        let own = tenant::of_workload(&self.event.subject, self.prefixes);
+        own.is_some() && own != tenant::of_resource(&self.event.resource)
     }
 }
 
 impl<'a> KeyRef<'a> {
     fn new(name: Cow<'a, str>) -> Self {
-        Self { id: hash(&[&name]), namespace: hash(&[tenant::of_resource(&name).unwrap_or_default()]), name }
+        Self { id: hash(&[&name]), name }
     }
 }

@@ -9,12 +9,11 @@ use types::limits::{JWT_SVID_TTL, JWT_SVID_TTL_MAX};
 use types::{Action, Millis};
 
 use super::stolen_credential::{Network, RULE};
-use super::table::{Limits, Table, agent_key};
+use super::table::{AGENT_LIMITS, Limits, Table, agent_key};
 use super::{Context, DAY};
 use crate::Event;
 use crate::hash::hash;
 
-const LIMITS: Limits = Limits { per_owner: 20_000, total: 40_000 };
 const JWT_LIMITS: Limits = Limits { per_owner: 10_000, total: 200_000 };
 const RETENTION: Millis = Millis::from_days(30);
 /// Calls from elsewhere are normal once there were some on this many days, at most [`RETENTION`] apart.
@@ -23,13 +22,13 @@ const LASTING_DAYS: u8 = 3;
 /// The agents' hosts.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Hosts {
-    rows: Table<u64, Host>,
+    pub(super) rows: Table<u64, Host>,
     /// The agent that obtained each JWT-SVID for the API, by a hash of its SPIFFE ID and serial number.
-    jwt_holders: Table<u64, u64>,
+    pub(super) jwt_holders: Table<u64, u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Host {
+pub(super) struct Host {
     /// Whether the workloads stay in the network that the agent calls from.
     network: AgentLocation<Network>,
     /// Whether those in that network use the agent's own address, as they do unless they have containers.
@@ -56,7 +55,7 @@ impl Hosts {
         if let Some(agent) = event.subject.strip_prefix("agents/") {
             let create =
                 || Host { network: AgentLocation::new(network, now), address: AgentLocation::new(address, now) };
-            if let Some(host) = self.rows.get_or_add(agent_key(agent), 0, LIMITS, now, create) {
+            if let Some(host) = self.rows.get_or_add(agent_key(agent), || 0, AGENT_LIMITS, now, create) {
                 host.network.move_to(network, now);
                 host.address.move_to(address, now);
             }
@@ -64,8 +63,8 @@ impl Hosts {
                 && event.text("audience").is_some_and(|audience| audience.contains("urn:chancery:"))
                 && let (Some(id), Some(serial)) = (event.text("spiffe_id"), event.text("serial"))
             {
-                let holder = agent_key(agent);
-                self.jwt_holders.get_or_add(hash(&[id, serial]), holder, JWT_LIMITS, now, || holder);
+                let holder = || agent_key(agent);
+                self.jwt_holders.get_or_add(hash(&[id, serial]), holder, JWT_LIMITS, now, holder);
             }
         }
         let holder = holder.or_else(|| {
@@ -88,7 +87,7 @@ impl Hosts {
     pub(super) fn expire(&mut self, now: Millis) {
         self.jwt_holders
             .retain(JWT_LIMITS, now, |_, age, is_full| age < if is_full { JWT_SVID_TTL } else { JWT_SVID_TTL_MAX });
-        self.rows.retain(LIMITS, now, |_, idle, is_full| idle < if is_full { DAY } else { RETENTION });
+        self.rows.retain(AGENT_LIMITS, now, |_, idle, is_full| idle < if is_full { DAY } else { RETENTION });
     }
 }
 

@@ -24,12 +24,12 @@ const ROUTINE_DAYS: u32 = 7;
 /// The identities that nodes have authenticated.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Identities {
-    rows: Table<u64, Identity>,
+    pub(super) rows: Table<u64, Identity>,
     forests: Forests,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Identity {
+pub(super) struct Identity {
     first_seen: Time,
     last_use: LastUse,
     networks: NetworkHistory,
@@ -60,7 +60,7 @@ impl Identities {
             attributed_minute: 0,
             new_key_days: (0, 0),
         };
-        let Some(identity) = self.rows.get_or_add(call.caller, call.tenant, LIMITS, context.now, create) else {
+        let Some(identity) = self.rows.get_or_add(call.caller, || call.tenant(), LIMITS, context.now, create) else {
             return false;
         };
         if identity.first_seen.since(event.at) > DAY {
@@ -71,8 +71,8 @@ impl Identities {
         identity.networks.observe(event, is_learning, is_outside_host_network, context);
         let volume = call.kind.and_then(|kind| Volume::find_or_add(&mut identity.volumes, kind, identity.first_seen));
         let Some((kind, volume)) = call.kind.zip(volume) else { return false };
-        let slot = ForestSlot { forests: &mut self.forests, key: call.caller ^ kind as u64, owner: call.tenant };
-        let measurement = volume.observe(event, slot, context);
+        let slot = ForestSlot { forests: &mut self.forests, key: call.caller ^ kind as u64, owner: &|| call.tenant() };
+        let measurement = volume.observe(call, slot, context);
         let is_excess = measurement.excess.is_some() || measurement.slow_excess.is_some();
         if measurement.excess.is_some() {
             let (credential, minute) = (totals.main_credential(call, event.at), event.at.0 / MINUTE.0);

@@ -35,13 +35,13 @@ pub struct UsualDecryptions {
 /// All rows are found by the hash of a key's name. Keys belong to their namespace, and pairs to the caller's tenant.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Keys {
-    keys: Table<u64, Key>,
+    pub(super) keys: Table<u64, Key>,
     /// By caller and key.
-    pairs: Table<(u64, u64), Pair>,
+    pub(super) pairs: Table<(u64, u64), Pair>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Key {
+pub(super) struct Key {
     name: String,
     is_sensitive: bool,
     /// Who created it, if the detector saw that. Only then is all of its use known.
@@ -55,7 +55,7 @@ struct Key {
 
 /// How one identity uses one key.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Pair {
+pub(super) struct Pair {
     /// A bit for each kind of use that is known, and the lowest for all other uses.
     kinds: u8,
     /// The same for the uses of a sensitive key that wait for a verdict.
@@ -72,27 +72,30 @@ impl Keys {
         let period = context.config.learning_period;
         // A detector that has just started knows the users only of the keys whose creation it has seen.
         let mut knows_users = context.now >= period;
-        let mut is_established = false;
+        let (mut is_established, mut is_own_object) = (false, false);
         if let Some(key) = self.row(call, context.now) {
             is_established =
                 key.first_use.map_or(knows_users && key.creator.is_none(), |first| event.at.since(first) >= period);
             knows_users |= key.creator.is_some();
+            is_own_object = event.is_kmip_use() && key.creator == Some(call.caller);
             key.add_use(call, is_excess && is_established, period);
         }
         let bit = call.kind.map_or(1, |kind| 2 << kind as u8);
         let is_exposed = call.kind.is_some() && event.has("sensitive");
-        let Some(pair) = self.pairs.get_or_add((call.caller, id), call.tenant, PAIR_LIMITS, context.now, Pair::default)
-        else {
+        let sensitive = || if call.is_foreign() { FirstUse::SensitiveForeign } else { FirstUse::Sensitive };
+        let pair = self.pairs.get_or_add((call.caller, id), || call.tenant(), PAIR_LIMITS, context.now, Pair::default);
+        let Some(pair) = pair else {
             // A thief must not reach a sensitive key by filling its tenant's share of the table.
-            return is_exposed.then_some(FirstUse::Sensitive);
+            return is_exposed.then(sensitive);
         };
         pair.last_use = event.at;
-        if pair.kinds & bit != 0 {
+        // A KMIP client is no new user of an object that it created, which can inherit the label `sensitive`.
+        if pair.kinds & bit != 0 || is_own_object {
             return None;
         }
         if is_exposed && knows_users {
             pair.unconfirmed |= bit;
-            return Some(FirstUse::Sensitive);
+            return Some(sensitive());
         }
         let had_used = pair.kinds != 0;
         pair.kinds |= bit;
@@ -120,7 +123,8 @@ impl Keys {
             return Some(if event.has("sensitive") { KeyUsage::Sensitive } else { KeyUsage::Unused });
         };
         // A retry of the creation must not make a key that is in use look new.
-        if event.is_one_of(&[Action::CreateKey, Action::ImportKey]) && key.first_use.is_none() {
+        let creations = [Action::CreateKey, Action::ImportKey, Action::CreateKmipObject, Action::ImportKmipObject];
+        if event.is_one_of(&creations) && key.first_use.is_none() {
             key.creator = Some(call.caller);
         }
         // A record shows the label as it was before the call. That of a change to an alias does not show it.
@@ -166,8 +170,9 @@ impl Keys {
 
     fn row(&mut self, call: &Call<'_>, now: Millis) -> Option<&mut Key> {
         let key = call.key.as_ref()?;
-        self.keys
-            .get_or_add(key.id, key.namespace, KEY_LIMITS, now, || Key { name: key.name.to_string(), ..Key::default() })
+        let create = || Key { name: key.name.to_string(), ..Key::default() };
+        let namespace = || hash(&[tenant::of_resource(&key.name).unwrap_or_default()]);
+        self.keys.get_or_add(key.id, namespace, KEY_LIMITS, now, create)
     }
 }
 
@@ -182,9 +187,8 @@ impl Key {
         }
         self.users[0] = Some((call.caller, event.at));
         if call.kind.is_some() {
-            let items = event.successes();
             for (peak, length) in self.peaks.get_or_insert_default().iter_mut().zip([MINUTE, HOUR, DAY]) {
-                peak.add(event.at, items, length, learning_period.min(DAY));
+                peak.add(event.at, call.items, length, learning_period.min(DAY));
                 if is_suspect {
                     peak.discard_recent();
                 }

@@ -6,6 +6,7 @@ mod call;
 mod dormant_identity;
 mod hosts;
 mod identities;
+mod issued_set;
 mod keys;
 mod kind;
 mod names;
@@ -145,9 +146,7 @@ impl Baselines {
 
     pub(crate) fn advance(&mut self, complete_until: Time, config: &Config, alerts: &mut Vec<Alert>) {
         let context = &mut Context { config, now: self.observed, alerts };
-        if !self.is_awaiting_log {
-            self.certificates.advance(complete_until, context);
-        }
+        self.certificates.advance(if self.is_awaiting_log { Time::EPOCH } else { complete_until }, context);
     }
 
     /// Learns the behavior of a finding, if the event resolves one as benign.
@@ -175,6 +174,25 @@ impl Baselines {
 
     pub(crate) fn counts(&self, config: &Config) -> (usize, usize) {
         self.identities.counts(self.latest, config.learning_period)
+    }
+
+    /// Returns how many rows did not fit in each table recently, what they are, and the checks that need them.
+    pub(crate) fn uncovered(&self) -> [(u64, &'static str, &'static str); 12] {
+        let Self { identities, keys, names, totals, hosts, traffic, certificates, .. } = self;
+        [
+            (identities.rows.refused(), "identities", "the learned rules about API calls"),
+            (keys.keys.refused(), "keys", "`ransomware`, `first-use` and suggested budgets"),
+            (keys.pairs.refused(), "pairs of an identity and a key", "`first-use`"),
+            (names.profiles.refused() + names.known.refused(), "certificate profiles and names", "`unusual-names`"),
+            (totals.recent.refused(), "credentials", "the totals in findings"),
+            (hosts.rows.refused(), "agents", "`stolen-credential`"),
+            (hosts.jwt_holders.refused(), "JWT-SVIDs", "`stolen-credential`"),
+            (traffic.edges.refused(), "pairs of services", "`new-service-edges` and `traffic-spike`"),
+            (traffic.services.refused(), "services", "`new-service-edges`"),
+            (certificates.overflowed.len() as u64, "namespaces' SVIDs", "`rogue-certificate`"),
+            (certificates.agents.refused(), "agents", "`rogue-certificate`"),
+            (certificates.pending.refused() + certificates.accepted.refused(), "SVIDs in use", "`rogue-certificate`"),
+        ]
     }
 
     /// Advances the observed time, and removes idle state once in each of its hours.

@@ -24,15 +24,15 @@ const FACTOR: u64 = 3;
 /// The profiles and their names. Rows count against the namespace.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Names {
-    profiles: Table<u64, Profile>,
+    pub(super) profiles: Table<u64, Profile>,
     /// The names and the domains of each profile. Each is also there together with everyone who has obtained it.
-    known: Table<u64, ()>,
+    pub(super) known: Table<u64, ()>,
     /// The new names of each profile, caller and day, since the caller was last reported.
     callers: Table<(u64, u64), u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Profile {
+pub(super) struct Profile {
     first_use: Time,
     /// When it last issued a new name.
     last_added: Time,
@@ -46,8 +46,8 @@ impl Names {
         let (event, now, period) = (call.event, context.now, context.config.learning_period);
         let is_issued = event.outcome == Outcome::Allow && event.has("serial") && !event.has("validate_only");
         let name = event.text("certificate_profile").filter(|_| is_issued && !event.has("revocation_reason"))?;
-        let owner = hash(&[tenant::of_resource(&event.resource)?]);
-        let id = owner ^ hash(&["profile", name]);
+        let namespace = hash(&[tenant::of_resource(&event.resource)?]);
+        let (id, owner) = (namespace ^ hash(&["profile", name]), || namespace);
         let create = || Profile { first_use: event.at, last_added: event.at, new_names: Peak::default() };
         let profile = self.profiles.get_or_add(id, owner, PROFILE_LIMITS, now, create)?;
         let mut is_new = |names: &[&str]| {

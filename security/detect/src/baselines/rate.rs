@@ -99,7 +99,7 @@ pub(super) struct Forests(Table<u64, RateDetector>);
 pub(super) struct ForestSlot<'a> {
     pub(super) forests: &'a mut Forests,
     pub(super) key: u64,
-    pub(super) owner: u64,
+    pub(super) owner: &'a dyn Fn() -> u64,
 }
 
 /// The level of the highest value for each hour of the day (UTC).
@@ -397,7 +397,7 @@ impl Excess {
         let lasting = if self.is_sustained { "this has lasted for minutes, and " } else { "" };
         match self.usual {
             0 => format!("{lasting}it usually has no {unit}{when}"),
-            usual => format!("{lasting}its busiest minute{when} usually has about {usual} {unit}"),
+            usual => format!("{lasting}its busiest minute{when} usually has about {usual}"),
         }
     }
 }

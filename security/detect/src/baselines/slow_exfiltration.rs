@@ -115,43 +115,45 @@ struct Levels {
 }
 
 impl History {
-    /// Adds the event's items. `is_burst` says that it belongs to an excess of the per-minute rate.
+    /// Adds the items of a call. `is_burst` says that it belongs to an excess of the per-minute rate.
     pub(super) fn observe(
         &mut self,
-        event: &Event,
+        at: Time,
+        items: u64,
+        sketch: Option<&str>,
         first_seen: Time,
         is_burst: bool,
         context: &Context<'_>,
     ) -> Option<SlowExcess> {
         let learning_days = context.config.learning_period.0.div_ceil(DAY.0).max(LEARNING_DAYS_MIN);
-        let hour = event.at.since(first_seen).0 / HOUR.0;
+        let hour = at.since(first_seen).0 / HOUR.0;
         let is_new_hour = !matches!(self.hour.checked_sub(hour), Some(0 | 1));
         if is_new_hour {
             self.start_hour(hour, learning_days);
         }
         if self.week.items() == 0 {
-            self.week_opened = event.at;
+            self.week_opened = at;
         }
-        [&mut self.this_hour, &mut self.today, &mut self.week].into_iter().for_each(|sketch| sketch.add(event));
+        [&mut self.this_hour, &mut self.today, &mut self.week].into_iter().for_each(|each| each.add(items, sketch));
         if self.day < learning_days || self.status == Status::Accepted {
             return None;
         }
         if is_burst {
-            (self.status, self.after_burst) = (Status::Burst, (event.at, Sketch::default()));
+            (self.status, self.after_burst) = (Status::Burst, (at, Sketch::default()));
         } else if self.status == Status::Burst {
-            self.after_burst.1.add(event);
+            self.after_burst.1.add(items, sketch);
         }
-        let quiet = if is_new_hour { self.check_quiet_level(event.at) } else { None };
-        let excess = quiet.or_else(|| self.check_totals(event.at, first_seen))?;
+        let quiet = if is_new_hour { self.check_quiet_level(at) } else { None };
+        let excess = quiet.or_else(|| self.check_totals(at, first_seen))?;
         if self.status == Status::Ordinary {
             self.status = Status::Reported;
         }
         // An excess is reported once while it lasts. But a thief who starts during it raises the quiet level further.
         let (level, (reported_at, reported_level)) = (self.quiet_level(), self.reported);
-        let is_continued = event.at.since(reported_at) < DAY || self.was_reported_yesterday();
+        let is_continued = at.since(reported_at) < DAY || self.was_reported_yesterday();
         let is_new = !is_continued || f64::from(level) > f64::from(reported_level) * QUIET_FACTOR;
         if is_new {
-            self.reported = (event.at, level.max(self.usual.quiet).max(QUIET_MARGIN));
+            self.reported = (at, level.max(self.usual.quiet).max(QUIET_MARGIN));
         }
         Some(SlowExcess { is_new, ..excess })
     }

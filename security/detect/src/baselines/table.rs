@@ -2,12 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::hash::{BuildHasher as _, BuildHasherDefault, Hash};
 use std::ops::RangeBounds;
 
 use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
 use types::Millis;
+use types::detection::format_sketch;
 
+use super::HOUR;
+use super::sketch::Sketch;
 use crate::hash::hash;
+
+/// The limits of a table with a row for each agent, and a single owner.
+pub(super) const AGENT_LIMITS: Limits = Limits { per_owner: 100_000, total: 200_000 };
 
 /// Rows that each count against an owner, which is a tenant or its proxies at one agent. Adding a row never evicts
 /// one.
@@ -15,6 +23,9 @@ use crate::hash::hash;
 pub(super) struct Table<K: Ord, V> {
     rows: BTreeMap<K, Row<V>>,
     owned: BTreeMap<u64, usize>,
+    /// The keys that did not fit in the observed hour `hour`, and in the one before it.
+    refused: [Sketch; 2],
+    hour: u64,
 }
 
 /// The size limits of a [`Table`].
@@ -33,12 +44,12 @@ struct Row<V> {
     value: V,
 }
 
-impl<K: Ord, V> Table<K, V> {
+impl<K: Ord + Hash, V> Table<K, V> {
     /// Returns a row and marks it as used at the observed time `now`. Adds it first if the limits allow.
     pub(super) fn get_or_add(
         &mut self,
         key: K,
-        owner: u64,
+        owner: impl FnOnce() -> u64,
         limits: Limits,
         now: Millis,
         create: impl FnOnce() -> V,
@@ -47,7 +58,9 @@ impl<K: Ord, V> Table<K, V> {
         let row = match self.rows.entry(key) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
+                let owner = owner();
                 if !limits.allows(self.owned.get(&owner).copied().unwrap_or_default(), len) {
+                    count_refusal(&mut self.refused[0], entry.key());
                     return None;
                 }
                 *self.owned.entry(owner).or_default() += 1;
@@ -90,8 +103,16 @@ impl<K: Ord, V> Table<K, V> {
         self.rows.values_mut().map(|row| &mut row.value)
     }
 
+    /// Estimates how many different rows did not fit, in this observed hour or the last.
+    pub(super) fn refused(&self) -> u64 {
+        self.refused[0].distinct().max(self.refused[1].distinct())
+    }
+
     /// Keeps the rows for which `keep(value, idle time, whether its owner is at a limit)` is true.
     pub(super) fn retain(&mut self, limits: Limits, now: Millis, mut keep: impl FnMut(&mut V, Millis, bool) -> bool) {
+        if std::mem::replace(&mut self.hour, now.0 / HOUR.0) != now.0 / HOUR.0 {
+            self.refused[1] = std::mem::take(&mut self.refused[0]);
+        }
         let (before, len) = (std::mem::take(&mut self.owned), self.rows.len());
         self.rows.retain(|_, row| {
             let is_full = !limits.allows(before.get(&row.owner).copied().unwrap_or_default(), len);
@@ -106,7 +127,7 @@ impl<K: Ord, V> Table<K, V> {
 
 impl<K: Ord, V> Default for Table<K, V> {
     fn default() -> Self {
-        Self { rows: BTreeMap::new(), owned: BTreeMap::new() }
+        Self { rows: BTreeMap::new(), owned: BTreeMap::new(), refused: Default::default(), hour: 0 }
     }
 }
 
@@ -121,6 +142,11 @@ pub(super) fn agent_key(name: &str) -> u64 {
     hash(&["agents", name])
 }
 
+#[cold]
+fn count_refusal(refused: &mut Sketch, key: &impl Hash) {
+    refused.add(1, Some(&format_sketch(&[BuildHasherDefault::<SipHasher13>::new().hash_one(key)])));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -130,12 +156,12 @@ mod tests {
         let limits = Limits { per_owner: 64, total: 200 };
         let mut table = Table::default();
         let mut fill = |owner: u64| {
-            (0..100).filter(|row| table.get_or_add((owner, *row), owner, limits, Millis(0), || ()).is_some()).count()
+            (0..100).filter(|row| table.get_or_add((owner, *row), || owner, limits, Millis(0), || ()).is_some()).count()
         };
         assert_eq!([fill(1), fill(2), fill(3), fill(4)], [64, 36, 3, 3]);
-        table.get_or_add((1, 0), 1, limits, Millis(5_000), || ());
+        table.get_or_add((1, 0), || 1, limits, Millis(5_000), || ());
         table.retain(limits, Millis(6_000), |(), idle, _| idle < Millis(2_000));
         assert_eq!(table.range(..).count(), 1);
-        assert!(table.get_or_add((2, 99), 2, limits, Millis(0), || ()).is_some());
+        assert!(table.get_or_add((2, 99), || 2, limits, Millis(0), || ()).is_some());
     }
 }

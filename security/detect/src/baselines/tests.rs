@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use types::AgentName;
+use types::detection::Severity;
 
 use super::*;
 use crate::rules::RateLimit;
@@ -131,10 +132,7 @@ fn bulk_decryption_is_reported_but_a_deployment_is_not() {
     assert_eq!(harness.feed([Event { outcome: Outcome::Deny, ..decrypt(3 * M, 0..900) }]).take(), NONE);
     harness.feed([decrypt(3 * M, 0..400)]);
     let Alert { summary, chart, .. } = harness.alerts[0].clone();
-    assert!(
-        summary.ends_with("within a minute than usual; its busiest minute usually has about 22 distinct ciphertexts."),
-        "{summary}"
-    );
+    assert!(summary.ends_with("within a minute than usual; its busiest minute usually has about 22."), "{summary}");
     assert!(matches!(chart.unwrap().values[..], [.., 0, 5, 5, 18..=23, 350..=400]));
     assert_eq!(harness.take(), ["bulk-decryption"]);
     assert_eq!(harness.feed([decrypt(4 * M, 400..1_300)]).take(), [BULK]);
@@ -608,6 +606,64 @@ fn rogue_certificate_is_reported_once_the_logs_are_complete() {
     assert_eq!(harness.feed([sighting(2 * M, "bb")]).advance(2 * M).take(), NONE);
     assert_eq!(harness.advance(3 * M).take(), ["rogue-certificate"]);
     assert_eq!(harness.feed([from(4 * M, WEB, "svid:02", "")]).advance(5 * M).take(), ["rogue-certificate"]);
+}
+
+/// Returns the first call on a connection with an X.509-SVID.
+fn presentation(seconds: u64, credential: &str, certificate: &str) -> Event {
+    with(from(seconds, WEB, credential, ""), json!({ "caller_certificate": certificate }))
+}
+
+#[test]
+fn forger_gains_nothing_by_choosing_the_serial_number() {
+    let run = |event: Event| {
+        let mut harness = Harness::new(H);
+        harness.feed([issuance(0, Some("aa")), event]).advance(M);
+        harness.alerts.iter().map(|alert| alert.severity).max()
+    };
+    assert_eq!(run(presentation(5, "svid:01", "aa")), None);
+    assert_eq!(run(presentation(5, "svid:02", "bb")), Some(Severity::Critical));
+    assert_eq!(run(by("spiffe://td/ns/shop/admin", presentation(5, "svid:01", "bb"))), Some(Severity::Critical));
+    // The serial number of the same identity's SVID, and one that is not 20 bytes long.
+    assert_eq!(run(presentation(5, "svid:01", "bb")), Some(Severity::High));
+    assert_eq!(run(presentation(5, "key:0123456789abcdef", "bb")), Some(Severity::High));
+    assert_eq!(run(presentation(5, "external-svid:01", "bb")), None);
+}
+
+#[test]
+fn certificates_are_checked_in_a_large_namespace() {
+    let (mut harness, mut event) = (Harness::new(H), issuance(0, Some("aa")));
+    let context = &Context { config: &harness.config, now: Millis(0), alerts: &mut Vec::new() };
+    // This leaves out the other baselines and reuses one event, which keeps it fast without optimization.
+    event.details.sort_by(|a, b| a.0.cmp(&b.0));
+    for number in 0..=200_000 {
+        let [(_, certificate), _, (_, serial), _] = &mut event.details[..] else { panic!("has four details") };
+        (*certificate, *serial) = (format!("c{number}").into(), number.to_string().into());
+        harness.baselines.certificates.observe(&event, context);
+    }
+    let genuine = (0..=200_000).step_by(1_000).map(|n| presentation(5, &format!("svid:{n}"), &format!("c{n}")));
+    assert!(harness.feed(genuine).advance(M).alerts.is_empty());
+    assert_eq!(harness.feed([sighting(M, "bb")]).advance(2 * M).alerts.len(), 1);
+}
+
+#[test]
+fn connection_may_outlive_its_certificate() {
+    let mut harness = Harness::new(H);
+    harness.feed([issuance(0, Some("aa")), issuance(0, Some("bb"))]);
+    for at in every(H / 2, 0..8 * H) {
+        harness.feed([sighting(at, "aa")]).advance(at + M);
+    }
+    assert_eq!(harness.take(), NONE);
+    assert_eq!(harness.feed([sighting(8 * H, "bb")]).advance(9 * H).take(), ["rogue-certificate"]);
+}
+
+#[test]
+fn unread_issuances_do_not_hide_a_forgery() {
+    let mut harness = Harness::new(H);
+    let genuine = || (0..100).map(|number| format!("c{number}"));
+    harness.feed(genuine().map(|certificate| presentation(5, "svid:01", &certificate)));
+    harness.feed([presentation(5, "svid:01", "bb")]).feed(genuine().map(|certificate| issuance(4, Some(&certificate))));
+    let summaries: Vec<_> = harness.advance(M).alerts.iter().map(|alert| alert.summary.as_str()).collect();
+    assert!(matches!(summaries[..], [summary] if summary.contains("hash bb")), "{summaries:?}");
 }
 
 #[test]

@@ -29,13 +29,13 @@ const UPDATE_INTERVAL_MIN: Millis = Millis::from_secs(5);
 /// The recent items and the open totals of the counters, by their hashes.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ItemTotals {
-    recent: Table<u64, VecDeque<Entry>>,
+    pub(super) recent: Table<u64, VecDeque<Entry>>,
     open: Table<u64, Box<OpenTotal>>,
 }
 
 /// The items from one key in one clock minute.
 #[derive(Debug, Serialize, Deserialize)]
-struct Entry {
+pub(super) struct Entry {
     minute: u64,
     /// The hash of the key's name, or 0 for the keys that did not fit.
     key: u64,
@@ -58,11 +58,10 @@ impl ItemTotals {
     /// Counts the call for its credential and its identity.
     pub(super) fn add(&mut self, call: &Call<'_>, now: Millis) {
         let Some(key) = call.key.as_ref().filter(|_| call.kind.is_some() || !call.is_use) else { return };
-        let event = call.event;
-        let items = if call.is_use { event.successes() } else { 0 };
+        let Call { event, items, .. } = *call;
         let credential = (!event.credential.is_empty()).then(|| counter(call.caller, &event.credential));
         for id in [call.caller].into_iter().chain(credential) {
-            if let Some(entries) = self.recent.get_or_add(id, call.tenant, RECENT_LIMITS, now, VecDeque::new) {
+            if let Some(entries) = self.recent.get_or_add(id, || call.tenant(), RECENT_LIMITS, now, VecDeque::new) {
                 add_entry(entries, Entry { minute: event.at.0 / MINUTE.0, key: key.id, items });
             }
             if let Some(open) = self.open.get_mut(&id).filter(|open| event.at <= open.end) {
@@ -102,7 +101,7 @@ impl ItemTotals {
             let alert = Alert { taken: Some(total.clone()), ..alert.clone() };
             Box::new(OpenTotal { alert, total: total.clone(), update_at, end })
         };
-        let owner = hash(&tenant::of_subject(&alert.subject, &config.path_prefixes));
+        let owner = || hash(&tenant::of_subject(&alert.subject, &config.path_prefixes));
         if let Some(open) = self.open.get_or_add(id, owner, OPEN_LIMITS, now, create) {
             *open = create();
         }

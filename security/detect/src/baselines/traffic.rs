@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use types::{AgentName, Millis, Time};
 
 use super::new_service_edges::Novelty;
-use super::rate::{ForestSlot, Forests};
+use super::rate::{ForestSlot, Forests, Rate};
 use super::table::{Limits, Table};
-use super::traffic_spike::{RequestRate, TotalRate};
+use super::traffic_spike::RequestRate;
 use super::{BenignFinding, Context, DAY, HOUR, new_service_edges, traffic_spike};
 use crate::hash::hash;
 use crate::{Event, Outcome};
@@ -21,16 +21,16 @@ const RETENTION: Millis = Millis::from_days(35);
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Traffic {
     /// The owner of a row is the XOR of its agent and the namespace whose proxy described the traffic.
-    edges: Table<EdgeKey, Edge>,
+    pub(super) edges: Table<EdgeKey, Edge>,
     /// By caller and service.
-    totals: Table<u64, TotalRate>,
+    totals: Table<u64, Rate>,
     /// When each agent first reported each service.
-    services: Table<u64, Time>,
+    pub(super) services: Table<u64, Time>,
     forests: Forests,
 }
 
 /// Identifies an edge of the service graph by hashed names. Keys sort by caller first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub(super) struct EdgeKey {
     pub(super) caller: u64,
     pub(super) service: u64,
@@ -56,7 +56,7 @@ impl Traffic {
         }
         let (caller, service, agent) = (event.subject.as_str(), event.resource.as_str(), agent.as_str());
         let key = EdgeKey { caller: hash(&[caller]), service: hash(&[service]), agent: hash(&[agent]) };
-        let owner = key.agent ^ event.source.namespace().map_or(0, |namespace| hash(&[namespace.as_str()]));
+        let owner = || key.agent ^ event.source.namespace().map_or(0, |namespace| hash(&[namespace.as_str()]));
         let (period, now) = (context.config.learning_period, context.now);
         let served = self.services.get_or_add(key.service ^ key.agent, owner, SERVICE_LIMITS, now, || event.at);
         let is_service_known = served.is_some_and(|since| {
@@ -73,10 +73,11 @@ impl Traffic {
         if !is_denied {
             let rate = edge.rate.get_or_insert_with(|| RequestRate::new(event.at));
             let (added, pair) = (rate.add(event), key.pair());
-            if let Some(total) = self.totals.get_or_add(pair, owner, EDGE_LIMITS, now, || TotalRate::new(event.at)) {
-                let slot = ForestSlot { forests: &mut self.forests, key: pair, owner };
+            if let Some(total) = self.totals.get_or_add(pair, owner, EDGE_LIMITS, now, || Rate::new(event.at)) {
+                let slot = ForestSlot { forests: &mut self.forests, key: pair, owner: &owner };
                 let edges = self.edges.range(EdgeKey { agent: 0, ..key }..=EdgeKey { agent: u64::MAX, ..key });
-                total.observe(event, added, edges.filter_map(|(_, edge)| edge.rate.as_ref()), slot, context);
+                let rates = edges.filter_map(|(_, edge)| edge.rate.as_ref());
+                traffic_spike::observe(total, event, added, rates, slot, context);
             }
         }
         if is_added {
@@ -93,7 +94,7 @@ impl Traffic {
             if benign.rule == new_service_edges::RULE.name {
                 edge.novelty.take_if(|novelty| novelty.evidence.at <= *benign.period.end());
             } else if benign.rule == traffic_spike::RULE.name {
-                self.totals.get_mut(&key.pair()).into_iter().for_each(|total| total.accept(benign));
+                self.totals.get_mut(&key.pair()).into_iter().for_each(|total| total.accept(&benign.period));
             }
         }
     }
@@ -102,7 +103,7 @@ impl Traffic {
         self.forests.expire(now);
         self.services.retain(SERVICE_LIMITS, now, |_, idle, is_full| idle < if is_full { DAY } else { RETENTION });
         self.totals.retain(EDGE_LIMITS, now, |total, idle, is_full| {
-            idle < if is_full && total.active_for() < DAY { HOUR } else { RETENTION }
+            idle < if is_full && total.opened().since(total.started()) < DAY { HOUR } else { RETENTION }
         });
         self.edges.retain(EDGE_LIMITS, now, |edge, idle, is_full| {
             edge.novelty.take_if(|novelty| now.0.saturating_sub(novelty.observed.0) > DAY.0);

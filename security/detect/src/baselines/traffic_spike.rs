@@ -9,7 +9,7 @@ use types::{Millis, Time};
 
 use super::rate::{Floors, ForestSlot, Rate};
 use super::report::{Rule, shorten};
-use super::{BenignFinding, Context, HOUR, MINUTE, later};
+use super::{Context, HOUR, MINUTE, later};
 use crate::Event;
 
 pub(super) const RULE: Rule = Rule {
@@ -25,13 +25,6 @@ const FLOORS: Floors = Floors { sustained: 120, unusual: 300, extreme: 600, minu
 /// The records of a backlog arrive within this time. The agent's next report comes 10 seconds later.
 const BACKLOG_DURATION: Millis = Millis::from_secs(8);
 
-/// The requests per minute from one caller to one service, at all agents together. This baseline is kept when the
-/// service moves or scales.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct TotalRate {
-    rate: Rate,
-}
-
 /// The requests per minute on one edge, as one agent reports them.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RequestRate {
@@ -44,58 +37,6 @@ pub(super) struct RequestRate {
     pause: (Time, Millis),
     /// The plateau in the last summary.
     plateau: u64,
-}
-
-impl TotalRate {
-    pub(super) fn new(at: Time) -> Self {
-        Self { rate: Rate::new(at) }
-    }
-
-    /// Evaluates a report that adds `added` requests. `edges` has the caller's edge to the service at each agent.
-    pub(super) fn observe<'a>(
-        &mut self,
-        event: &Event,
-        added: u64,
-        edges: impl Iterator<Item = &'a RequestRate>,
-        mut slot: ForestSlot<'_>,
-        context: &mut Context<'_>,
-    ) {
-        if is_backlog(event) {
-            return;
-        }
-        // A report from long before the first one has a wrong time, and must not become the baseline.
-        let is_learning = event.at.0.abs_diff(self.rate.started().0) < context.config.learning_period.0;
-        self.rate.roll(event.at, context, &mut slot);
-        let mut requests = self.rate.value().saturating_add(added);
-        if event.edge_rates().is_some() {
-            let (mut sum, mut plateaus) = (0_u64, 0_u64);
-            for (estimate, plateau) in edges.map(|edge| edge.estimate(event.at)) {
-                (sum, plateaus) = (sum.saturating_add(estimate), plateaus.saturating_add(plateau));
-            }
-            requests = self.rate.value().max(sum);
-            self.rate.set_plateau(plateaus);
-        }
-        if is_learning {
-            return self.rate.learn(requests);
-        }
-        let Some(excess) = self.rate.check(requests, FLOORS, &mut slot) else { return };
-        let (service, usual) = (shorten(&event.resource, EVIDENCE_TEXT_BYTES_MAX), excess.describe_usual("requests"));
-        let text = format!("sent {requests} requests to {service} within a minute; {usual}");
-        context.alerts.extend(RULE.alert(event, &text).map(|alert| Alert {
-            severity: if excess.is_extreme { Severity::High } else { Severity::Medium },
-            first_event: excess.since.min(event.at),
-            chart: Some(self.rate.chart("requests", excess, event.at)),
-            ..alert
-        }));
-    }
-
-    pub(super) fn accept(&mut self, benign: &BenignFinding<'_>) {
-        self.rate.accept(&benign.period);
-    }
-
-    pub(super) const fn active_for(&self) -> Millis {
-        Millis(self.rate.opened().0.saturating_sub(self.rate.started().0))
-    }
 }
 
 impl RequestRate {
@@ -150,6 +91,45 @@ impl RequestRate {
             event.count
         }
     }
+}
+
+/// Evaluates a report that adds `added` requests to the `rate` from one caller to one service at all agents together.
+/// That baseline is kept when the service moves or scales. `edges` has the caller's edge to the service at each agent.
+pub(super) fn observe<'a>(
+    rate: &mut Rate,
+    event: &Event,
+    added: u64,
+    edges: impl Iterator<Item = &'a RequestRate>,
+    mut slot: ForestSlot<'_>,
+    context: &mut Context<'_>,
+) {
+    if is_backlog(event) {
+        return;
+    }
+    // A report from long before the first one has a wrong time, and must not become the baseline.
+    let is_learning = event.at.0.abs_diff(rate.started().0) < context.config.learning_period.0;
+    rate.roll(event.at, context, &mut slot);
+    let mut requests = rate.value().saturating_add(added);
+    if event.edge_rates().is_some() {
+        let (mut sum, mut plateaus) = (0_u64, 0_u64);
+        for (estimate, plateau) in edges.map(|edge| edge.estimate(event.at)) {
+            (sum, plateaus) = (sum.saturating_add(estimate), plateaus.saturating_add(plateau));
+        }
+        requests = rate.value().max(sum);
+        rate.set_plateau(plateaus);
+    }
+    if is_learning {
+        return rate.learn(requests);
+    }
+    let Some(excess) = rate.check(requests, FLOORS, &mut slot) else { return };
+    let (service, usual) = (shorten(&event.resource, EVIDENCE_TEXT_BYTES_MAX), excess.describe_usual("requests"));
+    let text = format!("sent {requests} requests to {service} within a minute; {usual}");
+    context.alerts.extend(RULE.alert(event, &text).map(|alert| Alert {
+        severity: if excess.is_extreme { Severity::High } else { Severity::Medium },
+        first_event: excess.since.min(event.at),
+        chart: Some(rate.chart("requests", excess, event.at)),
+        ..alert
+    }));
 }
 
 /// Returns whether a summary covers a long outage, whose busiest minute belongs to another time of day.

@@ -2,14 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 use types::Time;
-use types::detection::Chart;
+use types::detection::{Chart, format_sketch};
 
+use super::call::Call;
 use super::kind::Kind;
 use super::rate::{Excess, Floors, ForestSlot, Rate};
 use super::sketch::Sketch;
 use super::slow_exfiltration::{History, SlowExcess};
 use super::{BenignFinding, Context};
-use crate::Event;
+use crate::hash::hash;
 
 /// These are high enough for a service that reads its secrets when it starts. A burst that is not extreme must also
 /// take more than an hour at the highest steady rate would, because short bursts are common and do not take much.
@@ -49,14 +50,18 @@ impl Volume {
         volumes.iter_mut().find(|volume| volume.kind == kind)
     }
 
-    /// Adds the event's items.
-    pub(super) fn observe(&mut self, event: &Event, mut slot: ForestSlot<'_>, context: &Context<'_>) -> Measurement {
+    /// Adds the call's items.
+    pub(super) fn observe(&mut self, call: &Call<'_>, mut slot: ForestSlot<'_>, context: &Context<'_>) -> Measurement {
+        let Call { event, items, .. } = *call;
+        // A KMIP client can read the key itself, so each object is one item, however often it is used.
+        let object = event.is_kmip_use().then(|| format_sketch(&[hash(&[&event.resource])]));
+        let sketch = object.as_deref().or_else(|| event.text("sketch"));
         // The first time may have been wrong.
         self.first_seen = self.first_seen.min(event.at);
         if self.rate.roll(event.at, context, &mut slot) {
             (self.minute, self.peak_before) = (Sketch::default(), self.rate.peak());
         }
-        self.minute.add(event);
+        self.minute.add(items, sketch);
         let distinct = self.minute.distinct();
         let is_learning = event.at.since(self.first_seen) < context.config.learning_period;
         let excess = if is_learning {
@@ -66,7 +71,7 @@ impl Volume {
             self.rate.check(distinct, FLOORS, &mut slot)
         };
         let is_burst = !is_learning && self.rate.has_recent_excess(event.at);
-        let slow_excess = self.history.observe(event, self.first_seen, is_burst, context);
+        let slow_excess = self.history.observe(event.at, items, sketch, self.first_seen, is_burst, context);
         Measurement { is_learning, excess, slow_excess }
     }
 

@@ -10,6 +10,7 @@ use types::Time;
 use types::detection::EvidenceSource;
 
 use super::{Event, EventKind, Outcome};
+use crate::text::split_once;
 
 /// The unread part of a leaf. Its methods take the text that must precede a value, and consume nothing if it does not.
 struct Reader<'a>(&'a str);
@@ -62,7 +63,7 @@ impl<'a> Reader<'a> {
     /// Reads text and its closing quotation mark.
     #[inline]
     fn text(&mut self, before: &str) -> Option<&'a str> {
-        let (text, rest) = self.0.strip_prefix(before)?.split_once('"')?;
+        let (text, rest) = split_once(self.0.strip_prefix(before)?, b'"')?;
         self.0 = rest;
         Some(text)
     }

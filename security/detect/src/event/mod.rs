@@ -6,9 +6,9 @@ mod leaf;
 use std::net::IpAddr;
 
 use serde_json::Value;
-use types::Time;
 use types::detection::{Evidence, EvidenceSource};
 use types::limits::EVIDENCE_TEXT_BYTES_MAX;
+use types::{Action, Time};
 
 pub(crate) use self::audit::WAS_ALLOWED;
 
@@ -111,9 +111,15 @@ impl Event {
         self.has("validate_only") || self.has("repeats_entry")
     }
 
-    /// Returns whether the event is a call to a service that performs operations with a named key.
+    /// Returns whether the event is an operation with a named key, or the read of a KMIP object's secret.
     pub(crate) fn is_key_operation(&self) -> bool {
         ["CryptoService.", "MaskingService."].iter().any(|service| self.operation.starts_with(service))
+            || self.is_kmip_use()
+    }
+
+    /// Returns whether the event uses the secret of a KMIP object.
+    pub(crate) fn is_kmip_use(&self) -> bool {
+        self.is_one_of(&[Action::ExportKmipObject, Action::EncryptWithKmipObject, Action::DecryptWithKmipObject])
     }
 
     /// Returns when the period that a summary of traffic covers began. For any other event, returns its time.
@@ -192,11 +198,4 @@ impl Event {
 pub(crate) fn without_version(resource: &str) -> &str {
     let parent = resource.trim_end_matches(|c: char| c.is_ascii_digit());
     parent.strip_suffix("/versions/").unwrap_or(resource)
-}
-
-/// Parses up to 16 hex digits. Hashes are random, so this avoids the branch for each digit that `from_str_radix` has.
-pub(crate) fn parse_hex(digits: &[u8]) -> Option<u64> {
-    let is_hex = |byte: u8| (byte.wrapping_sub(b'0') < 10) | ((byte | 0x20).wrapping_sub(b'a') < 6);
-    let value = digits.iter().fold(0, |value, byte| value << 4 | u64::from((byte & 0xf) + 9 * (byte >> 6)));
-    digits.iter().fold(true, |all, byte| all & is_hex(*byte)).then_some(value)
 }

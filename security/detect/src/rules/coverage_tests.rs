@@ -67,7 +67,7 @@ fn every_change_has_a_rule_or_a_reason() {
     }
     let internal = internal_actions();
     let uses_key = |action: Action| {
-        let services = ["CryptoService.", "MaskingService.", "SubjectService."];
+        let services = ["CryptoService.", "KmipService.", "MaskingService.", "SubjectService."];
         action.kind() == ActionKind::Use && services.iter().any(|service| action.as_str().starts_with(service))
     };
     let mut missing = Vec::new();

@@ -12,7 +12,6 @@ use types::{Action, IndicatorListName, PathPrefixes, RuleName, Time};
 
 use super::table::Table;
 use super::{RuleError, RuleInfo, subject};
-use crate::event::parse_hex;
 use crate::{Event, EventKind};
 
 /// The shortest prefixes that a list may hold. A wider range is probably a mistake, and would match most callers.
@@ -59,7 +58,7 @@ pub fn parse_indicators(text: &str) -> Result<Vec<String>, RuleError> {
 /// All lists, sorted for binary search, and the hashes of the SVIDs that are still valid.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Indicators {
-    /// Certificate hashes by credential. The record of an API call has only the SVID's serial number.
+    /// Certificate hashes by credential. A connection's later calls record only the SVID's serial number.
     svids: Table<Sha256, { 8 << 20 }>,
     /// Ranges that do not overlap.
     #[serde(skip)]
@@ -128,6 +127,8 @@ impl Indicators {
         }
         let hash = if event.kind == EventKind::Traffic {
             Sha256::parse(event.text("certificate")?)?
+        } else if let Some(hash) = event.text("caller_certificate") {
+            Sha256::parse(hash)?
         } else {
             let serial = event.credential.strip_prefix("svid:")?;
             *self.svids.get(&subject::owner(&EvidenceSource::Node, &event.subject, &self.path_prefixes), serial)?
@@ -179,8 +180,8 @@ struct Sha256([u64; 4]);
 
 impl Sha256 {
     fn parse(text: &str) -> Option<Self> {
-        let word = |start: usize| parse_hex(text.as_bytes().get(start..start + 16)?);
-        Some(Self([word(0)?, word(16)?, word(32)?, word(48)?])).filter(|_| text.len() == 64)
+        let word = |start: usize| u64::from_str_radix(text.get(start..start + 16)?, 16).ok();
+        Some(Self([word(0)?, word(16)?, word(32)?, word(48)?])).filter(|_| text.len() == 64 && !text.contains('+'))
     }
 }
 

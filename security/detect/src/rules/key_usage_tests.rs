@@ -95,6 +95,74 @@ fn caller_may_clean_up_its_own_keys_unless_they_have_served_for_long() {
 }
 
 #[test]
+fn acts_against_a_kmip_object_in_use_are_reported() {
+    let (locked, unmarked) = (Some("ransomware high with steps"), Some("sensitive-key critical with steps"));
+    for (action, details, expected) in [
+        ("DestroyKmipObject", json!({}), locked),
+        ("UpdateKmipObject", json!({"old_names": "disk", "new_names": "other"}), locked),
+        ("UpdateKmipObject", json!({"new_state": "compromised"}), Some("ransomware medium")),
+        ("UpdateKmipObject", json!({"new_state": "active"}), None),
+        ("UpdateKmipObject", json!({"new_state": "active", "sensitive": 1}), None),
+        ("UpdateKmipObject", json!({"old_names": "disk", "sensitive": 1}), unmarked),
+        ("DestroyKmipObject", json!({"sensitive": 1}), unmarked),
+        ("ExportKmipObject", json!({}), Some("first-use medium")),
+        ("ExportKmipObject", json!({"sensitive": 1}), Some("sensitive-key high with steps")),
+    ] {
+        let found = Harness::new().call(THIEF, &format!("KmipService.{action}"), KEY, details.clone());
+        assert_eq!(found, Vec::from_iter(expected), "{action} {details}");
+    }
+}
+
+#[test]
+fn kmip_client_may_read_and_clean_up_its_own_objects() {
+    let mut harness = Harness::new();
+    for key in (0..12).map(|n| format!("{KEY}-{n}")) {
+        for (action, details) in [
+            ("CreateKmipObject", json!({"new_names": "disk"})),
+            ("ExportKmipObject", json!({})),
+            ("UpdateKmipObject", json!({"new_state": "deactivated"})),
+            ("DestroyKmipObject", json!({})),
+        ] {
+            assert_eq!(harness.call(WEB, &format!("KmipService.{action}"), &key, details), NONE, "{action}");
+        }
+    }
+    let replacement = format!("{KEY}-new");
+    harness.call(WEB, "KmipService.CreateKmipObject", &replacement, json!({"replaces": "cards"}));
+    assert_eq!(harness.call(WEB, "KmipService.ExportKmipObject", &replacement, json!({"sensitive": 1})), NONE);
+}
+
+#[test]
+fn kmip_volume_counts_objects_and_not_calls() {
+    for (objects, is_reported) in [(3, false), (2_500, true)] {
+        let mut harness = Harness::new();
+        for n in 0..2_500 {
+            let (time, key) = (at(600).after(Millis(20 * n)), format!("{KEY}-{}", n % objects));
+            harness
+                .detector
+                .observe(&Event::call(time, WEB, "KmipService.ExportKmipObject", &key), &mut harness.alerts);
+        }
+        assert_eq!(harness.alerts.iter().any(|alert| alert.rule.as_str() == "bulk-decryption"), is_reported);
+    }
+}
+
+#[test]
+fn only_the_kmip_objects_of_others_count_as_probing() {
+    let (missing, foreign) = (json!({"policy": "kmip-client"}), json!({"denied_action": "UseSharedKmipObject"}));
+    for (details, is_reported) in [(missing, false), (foreign, true)] {
+        let get =
+            |n| record(n, WEB, "KmipService.ExportKmipObject", &format!("{KEY}-{n}"), "NOT_FOUND", details.clone());
+        assert_eq!(!crate::testing::alerts(Config::default(), (0..30).map(get)).is_empty(), is_reported, "{details}");
+    }
+}
+
+#[test]
+fn reading_a_canary_through_kmip_has_a_response() {
+    let config = Config { canaries: [(KEY.to_owned(), at(0))].into(), ..Config::default() };
+    let found = crate::testing::alerts(config, [record(1, WEB, "KmipService.ExportKmipObject", KEY, "", json!({}))]);
+    assert!(matches!(&found[..], [alert] if alert.rule.as_str() == "canary-key" && !alert.steps.is_empty()));
+}
+
+#[test]
 fn first_use_and_a_new_kind_of_use_are_reported_once() {
     let mut harness = Harness::new();
     for (caller, action, expected) in [
@@ -144,6 +212,14 @@ fn redirected_alias_does_not_get_a_service_revoked() {
         [("CryptoService.Sign", "sensitive-key high"), ("CryptoService.Decrypt", "sensitive-key high with steps")]
     {
         assert_eq!(Harness::new().call(WEB, action, KEY, json!({"sensitive": 1, "alias": "current"})), [expected]);
+    }
+}
+
+#[test]
+fn tenant_cannot_get_a_service_of_another_namespace_revoked() {
+    let gateway = "spiffe://example.org/ns/platform/gateway";
+    for (caller, expected) in [(gateway, "sensitive-key high"), ("operators/eve", "sensitive-key high with steps")] {
+        assert_eq!(Harness::new().call(caller, "CryptoService.Decrypt", KEY, json!({"sensitive": 1})), [expected]);
     }
 }
 

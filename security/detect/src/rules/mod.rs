@@ -13,7 +13,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use serde::{Deserialize, Serialize};
@@ -109,7 +109,7 @@ pub(crate) struct Rules {
     /// It limits the alerts of the learned rules too.
     pub(crate) rate_limit: RateLimit,
     #[serde(skip)]
-    files: BTreeMap<RuleName, Arc<SigmaFile>>,
+    files: Vec<Arc<SigmaFile>>,
     #[serde(skip)]
     last_sweep: Time,
 }
@@ -117,17 +117,17 @@ pub(crate) struct Rules {
 impl Rules {
     /// Compiles what has changed since `old`. Returns the rules that are invalid.
     pub(crate) fn configure(&mut self, config: &Config, old: &Config) -> Vec<(RuleName, RuleError)> {
-        let mut files: BTreeMap<_, _> = SHIPPED.iter().map(|file| (file.info.name.clone(), Arc::clone(file))).collect();
-        let mut errors = Vec::new();
+        let (mut files, mut errors) = (SHIPPED.clone(), Vec::new());
         for (name, text) in &config.rules {
-            let unchanged = self.files.remove(name).filter(|file| file.info.text == *text && !files.contains_key(name));
-            match unchanged.map_or_else(|| compile_user_rule(name, text).map(Arc::new), Ok) {
-                Ok(file) => drop(files.insert(name.clone(), file)),
+            let is_same = |file: &&Arc<SigmaFile>| file.info.name == *name && file.info.text == *text;
+            let unchanged = self.files.iter().find(is_same).filter(|_| !SHIPPED.iter().any(|file| is_same(&file)));
+            match unchanged.cloned().map_or_else(|| compile_user_rule(name, text).map(Arc::new), Ok) {
+                Ok(file) => files.push(file),
                 Err(error) => errors.push((name.clone(), error)),
             }
         }
-        files.retain(|name, _| is_enabled(config, name));
-        self.correlations.retain_unchanged(files.values().map(Arc::as_ref));
+        files.retain(|file| is_enabled(config, &file.info.name));
+        self.correlations.retain_unchanged(files.iter().map(Arc::as_ref));
         self.files = files;
         self.correlations.path_prefixes = config.path_prefixes.clone();
         self.indicators.path_prefixes = config.path_prefixes.clone();
@@ -145,11 +145,16 @@ impl Rules {
             return;
         }
         let routine = sigma::routine_action(event);
-        for (name, file) in &self.files {
+        for file in &self.files {
             // Planned work must not count toward a correlation that completes after its window.
-            let is_planned = || is_suppressed(config, name, &subject::name(event), event.at);
+            let is_planned = || is_suppressed(config, &file.info.name, &subject::name(event), event.at);
             file.observe(event, routine, is_planned, &mut self.correlations, alerts);
         }
+    }
+
+    /// Like [`baselines::Baselines::uncovered`].
+    pub(crate) const fn uncovered(&self) -> (u64, &'static str, &'static str) {
+        (self.correlations.evicted(), "groups of events", "the Sigma correlations")
     }
 
     /// Appends the delayed alerts that are due, and removes expired state.

@@ -13,6 +13,8 @@ const OVERHEAD_BYTES: usize = 192;
 pub(super) struct Table<V, const BYTES_MAX: usize> {
     partitions: BTreeMap<String, Partition<V>>,
     bytes: usize,
+    /// How many entries were evicted, and when the last of them would have expired. That resets the number.
+    pub(super) evicted: (u64, Time),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -30,7 +32,7 @@ struct Entry<V> {
 
 impl<V, const BYTES_MAX: usize> Default for Table<V, BYTES_MAX> {
     fn default() -> Self {
-        Self { partitions: BTreeMap::new(), bytes: 0 }
+        Self { partitions: BTreeMap::new(), bytes: 0, evicted: (0, Time::EPOCH) }
     }
 }
 
@@ -71,6 +73,9 @@ impl<V, const BYTES_MAX: usize> Table<V, BYTES_MAX> {
     pub(super) fn expire(&mut self, now: Time) {
         self.partitions.values_mut().for_each(|partition| partition.retain(|entry| entry.expires >= now));
         self.retain_partitions(|_| true);
+        if self.evicted.1 < now {
+            self.evicted.0 = 0;
+        }
     }
 
     pub(super) fn retain_partitions(&mut self, keep: impl Fn(&str) -> bool) {
@@ -86,6 +91,7 @@ impl<V, const BYTES_MAX: usize> Table<V, BYTES_MAX> {
             times.sort_unstable();
             let mut excess = times.len() / 4 + 1;
             let cutoff = times.get(excess - 1).copied().unwrap_or_default();
+            self.evicted = (self.evicted.0.saturating_add(excess as u64), self.evicted.1.max(cutoff));
             largest.retain(|entry| {
                 let is_evicted = entry.expires <= cutoff && excess > 0;
                 excess -= usize::from(is_evicted);
@@ -121,8 +127,11 @@ mod tests {
         assert_eq!(table.get("late", "b"), Some(&8));
 
         table.expire(Time(2));
+        // Of the 5,002 entries, one has expired.
+        let kept = table.values_mut().count() as u64;
+        assert_eq!(table.evicted.0, 5_001 - kept);
         assert_eq!([table.get("quiet", "a"), table.get("late", "b")], [None, Some(&8)]);
         table.expire(Time::NEVER);
-        assert_eq!((table.bytes, table.partitions.len()), (0, 0));
+        assert_eq!((table.bytes, table.partitions.len(), table.evicted.0), (0, 0, 0));
     }
 }

@@ -408,6 +408,7 @@ fn indicators_match_addresses_and_presented_certificates() {
     let issued = record(0, "agents/a", "SvidService.IssueX509Svid", "", "", details);
     assert_eq!(check(&[issued.clone(), call("203.0.114.9", "svid:01")]), presented);
     assert_eq!(check(&[issued, call("203.0.114.9", "svid:02")]), None);
+    assert_eq!(check(&[call("203.0.114.9", "svid:02").annotated("caller_certificate", &hash)]), presented);
 }
 
 #[test]

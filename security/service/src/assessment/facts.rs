@@ -49,6 +49,7 @@ pub(super) fn gather(state: &State, authorizer: &Authorizer, observed: Observati
         login_providers: login_providers(state, authorizer, now),
         recent_backup: observed.searches.get(&Target::Backup).copied().unwrap_or_default(),
         entries: entries(state, now),
+        defers_audit_sync: settings.deferred_audit_sync,
         disabled_rules: settings.disabled_rules.iter().map(ToString::to_string).collect(),
         enforces_responses: settings
             .enforced_rules
@@ -80,6 +81,7 @@ fn keys(state: &State) -> Vec<facts::Key> {
             resource: format!("namespaces/{namespace}/keys/{name}"),
             kind: match key.algorithm.purpose() {
                 Purpose::EncryptDecrypt => KeyKind::Encryption,
+                Purpose::Kmip => KeyKind::Kmip,
                 purpose if purpose.is_masking() => KeyKind::Masking,
                 _ => KeyKind::Other,
             },
@@ -163,7 +165,8 @@ fn key_bindings(bindings: &[&Binding]) -> Vec<facts::KeyBinding> {
         let allows = |role: &Role| policy::roles::actions(*role).iter().any(|action| any_of.contains(action));
         Role::ALL.into_iter().filter(|role| *role != Role::Admin).filter(allows).collect()
     };
-    let readers = roles_allowing(&[Action::Decrypt, Action::DecryptForSubject, Action::Unmask]);
+    let readers =
+        roles_allowing(&[Action::Decrypt, Action::DecryptForSubject, Action::Unmask, Action::ExportKmipObject]);
     let managers = roles_allowing(&[Action::CreateKey]);
     let relevant =
         bindings.iter().filter(|binding| readers.contains(&binding.role) || managers.contains(&binding.role));

@@ -109,9 +109,11 @@ async fn lost_records(store: &AuditStore, head: Head, row: &AuditLog, now: Time)
     {
         return Some((accepted + (log.committed_size - log.head.size), log.last_seen));
     }
-    let next = row.lost.last()?.end.max(row.pruned.size());
+    let unsynced = row.last_unsynced(0);
+    let Some(last) = row.lost.last() else { return unsynced.map(|time| (0, time)) };
     let latest = row.closed.map_or(now, |log| log.last_seen);
-    Some((accepted, record_time(store, head, next).await.unwrap_or(latest)))
+    let time = record_time(store, head, last.end.max(row.pruned.size())).await.unwrap_or(latest);
+    Some((accepted, time.max(unsynced.unwrap_or(time))))
 }
 
 async fn local_node(node: &Node, unsealed: &UnsealedNode, state: &State) -> LocalNode {

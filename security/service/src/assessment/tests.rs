@@ -6,6 +6,7 @@ use std::path::Path;
 use access::provider::{LoginSettings, ProviderConfig};
 use audit::{Chunk, Event, Frontier, Head, LogName, Outcome};
 use audit_store::AuditStore;
+use audit_store::Durability::Synced;
 use compliance::Status;
 use compliance::facts::{Integrity, Search};
 use kernel::node::policies::PolicyCache;
@@ -408,15 +409,15 @@ async fn search_finds_only_recent_calls_and_completed_backups() {
         results
     };
     let backup = Event::allowed(START, Principal::Node(NODE), Action::CreateBackup);
-    store.append(Event { outcome: Outcome::Fail(Reason::Internal), ..backup.clone() }).await.expect("records");
+    store.append(Event { outcome: Outcome::Fail(Reason::Internal), ..backup.clone() }, Synced).await.expect("records");
     // The start of a download is not a backup either.
-    store.append(backup.clone()).await.expect("records");
+    store.append(backup.clone(), Synced).await.expect("records");
     assert_eq!(results(START, false).await, [Search::Unknown, Search::Unknown]);
     assert_eq!(results(START, true).await, [Search::NotFound, Search::NotFound]);
 
-    store.append(Event { detail: audit::Detail::new().count("bytes", 1), ..backup }).await.expect("records");
+    store.append(Event { detail: audit::Detail::new().count("bytes", 1), ..backup }, Synced).await.expect("records");
     store
-        .append(Event::allowed(START, Principal::Operator(operator("alice")), Action::Decrypt))
+        .append(Event::allowed(START, Principal::Operator(operator("alice")), Action::Decrypt), Synced)
         .await
         .expect("records");
     assert_eq!(results(day(2), true).await, [Search::Found(START), Search::Found(START)]);

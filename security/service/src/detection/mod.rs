@@ -43,6 +43,7 @@ pub(crate) struct Snapshot {
     pub(crate) skipped_records: u64,
     /// The number of identities that have a baseline, and how many of them are still learning.
     pub(crate) baselines: (usize, usize),
+    pub(crate) capacity_warnings: Vec<String>,
     pub(crate) activity: Summary,
     /// The responses that have denied a call.
     pub(crate) denying: BTreeSet<FindingId>,

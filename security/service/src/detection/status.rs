@@ -87,7 +87,7 @@ fn detector_status(state: &State, progress: Option<&Progress>) -> wire::Detector
         let warning = "the detector has not started yet: if this persists, see the leader's log".to_owned();
         return wire::DetectorStatus { warnings: vec![warning], ..Default::default() };
     };
-    let mut warnings = warnings.clone();
+    let mut warnings = [warnings.as_slice(), snapshot.capacity_warnings.as_slice()].concat();
     if heartbeat.elapsed() > STALL_TIMEOUT {
         let seconds = heartbeat.elapsed().as_secs();
         let advice = "check the leader's load, or run `chancery cluster transfer-leader`";
@@ -172,22 +172,24 @@ fn to_samples(status: &wire::SecurityStatus) -> Vec<Sample> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::Instant;
 
     use super::*;
+    use crate::detection::Snapshot;
 
     #[test]
     fn stalled_or_missing_detector_is_a_warning() {
         let warnings = |age: Option<Duration>| {
             let progress = age.map(|age| Progress {
                 heartbeat: Instant::now() - age,
-                snapshot: Default::default(),
+                snapshot: Arc::new(Snapshot { capacity_warnings: vec!["full".to_owned()], ..Default::default() }),
                 coverage: None,
                 warnings: Vec::new(),
             });
             detector_status(&State::default(), progress.as_ref()).warnings.join("; ")
         };
-        assert_eq!(warnings(Some(Duration::ZERO)), "");
+        assert_eq!(warnings(Some(Duration::ZERO)), "full");
         assert!(warnings(Some(2 * STALL_TIMEOUT)).contains("no progress for"));
         assert!(warnings(None).contains("not started"));
     }

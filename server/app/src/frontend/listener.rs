@@ -188,6 +188,11 @@ impl ApiStream {
         self.stream.get_ref().1.alpn_protocol() == Some(transport::tls::ALPN)
     }
 
+    /// Returns the TLS stream, for a protocol that has its own deadlines.
+    pub(super) fn into_inner(self) -> TlsStream<LimitedStream<TcpStream>> {
+        self.stream
+    }
+
     /// Closes the connection once `lifetime` has passed.
     pub(crate) fn with_lifetime(self, lifetime: Duration) -> Self {
         Self { lifetime_deadline: Some(Box::pin(sleep(lifetime))), ..self }

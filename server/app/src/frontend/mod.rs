@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use futures::future::OptionFuture;
 use futures::{Stream, StreamExt as _};
+use gateway::kmip::KmipConnection;
 use gateway::{Gateway, GatewayFactory};
 use kernel::http::HttpApi;
 use kernel::http::memory_budget::MemoryBudget;
@@ -39,6 +40,8 @@ pub(crate) struct ApiListeners {
     pub(crate) vault: Option<TcpListener>,
     /// The AWS KMS API.
     pub(crate) aws: Option<TcpListener>,
+    /// KMIP.
+    pub(crate) kmip: Option<TcpListener>,
 }
 
 /// Serves the APIs until their ports close and the calls in flight have finished.
@@ -46,7 +49,7 @@ pub(crate) struct ApiListeners {
 /// # Errors
 /// Fails if TLS or the routes cannot be set up.
 pub(crate) async fn serve_api(node: &Arc<Node>, listeners: ApiListeners) -> io::Result<()> {
-    let ApiListeners { api, vault, aws } = listeners;
+    let ApiListeners { api, vault, aws, kmip } = listeners;
     let certificates = Arc::clone(&node.certificates);
     let mut tls = server_config(certificates, AnyKeyClientVerifier::optional()).map_err(io::Error::other)?;
     tls.alpn_protocols.push(b"http/1.1".to_vec());
@@ -64,8 +67,9 @@ pub(crate) async fn serve_api(node: &Arc<Node>, listeners: ApiListeners) -> io::
     let serve_compat = |listener, routes| serve_port(listener, Arc::clone(&compat_tls), Router::empty(), routes, true);
     let aws = aws.map(|listener| serve_compat(listener, aws_api::router(new_gateway(node, &budget))));
     let vault = vault.map(|listener| serve_compat(listener, vault_api::router(new_gateway(node, &budget)).merge(pki)));
+    let kmip = kmip.map(|listener| serve_kmip(node, listener, &compat_tls, new_gateway(node, &budget)));
     let api = serve_port(api, Arc::new(tls), grpc, json_api, false);
-    tokio::join!(api, OptionFuture::from(vault), OptionFuture::from(aws));
+    tokio::join!(api, OptionFuture::from(vault), OptionFuture::from(aws), OptionFuture::from(kmip));
     Ok(())
 }
 
@@ -90,6 +94,23 @@ fn compat_tls_config(api: &rustls::ServerConfig) -> Result<rustls::ServerConfig,
     tls.send_tls13_tickets = api.send_tls13_tickets;
     tls.require_ems = true;
     Ok(tls)
+}
+
+/// Serves KMIP until the port and all its connections have closed.
+async fn serve_kmip(node: &Node, listener: TcpListener, compat_tls: &rustls::ServerConfig, gateway: Gateway) {
+    let mut tls = compat_tls.clone();
+    tls.alpn_protocols.clear();
+    // Older appliances lack the extended master secret. The attack that it prevents needs resumption or renegotiation.
+    (tls.require_ems, tls.send_tls13_tickets) = (false, 0);
+    tls.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    let (gateway, connections) = (Arc::new(gateway), TaskTracker::new());
+    let mut streams = incoming(listener, Arc::new(tls), &node.limiters.api, node);
+    while let Some(stream) = streams.next().await {
+        let connection = KmipConnection::new(Arc::clone(&gateway), stream.connect_info());
+        connections.spawn(kmip_api::serve(stream.into_inner(), connection, node.drain.closing.child_token()));
+    }
+    connections.close();
+    connections.wait().await;
 }
 
 /// Serves `grpc` over HTTP/2, and `routes` over both versions of HTTP, until all `connections` have closed.

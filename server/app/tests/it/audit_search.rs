@@ -7,6 +7,7 @@ use chancery_client::{Client, Error, ResponseStream};
 use proto::audit::v1::{Record, SearchRequest, TailRequest, TailResponse};
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
+use proto::security::v1::UpdateSecuritySettingsRequest;
 use types::{Reason, limits};
 
 use crate::key_aliases::enroll_operator;
@@ -75,6 +76,26 @@ async fn one_node_searches_and_resumes_all_logs() {
     assert_eq!(page.records.len(), 7, "the stopped node's records should still be found");
     assert_eq!(positions(&seen), positions(&page.records));
     drop(second_stream);
+
+    // With deferred syncs, a search still includes the call that was just answered.
+    let request = UpdateSecuritySettingsRequest { deferred_audit_sync: Some(true), ..Default::default() };
+    node(survivor).security().update_settings(request).await.expect("defers syncs");
+    get_key(node(survivor), KEY).await;
+    let search = SearchRequest { action: "KeyService.GetKey".into(), ..Default::default() };
+    assert_eq!(node(survivor).audit().search(search.clone()).await.expect("searches").records.len(), 8);
+    assert!(cluster.metrics(survivor).await.contains("chancery_audit_sync_deferred 1"));
+
+    // A node that finds the marker of another boot reports a gap, and a node that stopped cleanly does not.
+    let marker = cluster.dir(stopped).join(format!("audit/node-{}/unsynced", stopped + 1));
+    std::fs::write(&marker, "another boot").expect("writes");
+    cluster.start(stopped).await;
+    cluster.stop(survivor).await;
+    cluster.start(survivor).await;
+    wait_until("the node to report the gap", || async { !marker.exists() }).await;
+    cluster.wait_caught_up(survivor).await;
+    let gaps = node(survivor).audit().search(search).await.expect("searches").gaps;
+    let unsynced: Vec<_> = gaps.into_iter().filter(|gap| gap.cause == "unsynced").map(|gap| gap.log).collect();
+    assert_eq!(unsynced, [format!("node-{}", stopped + 1)]);
     cluster.stop_all().await;
 }
 

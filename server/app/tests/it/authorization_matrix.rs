@@ -38,7 +38,7 @@ use crate::support::{Cluster, ClusterOptions};
 const NAMESPACE: &str = "namespaces/default";
 const KEY: &str = "namespaces/default/keys/orders";
 /// These roles allow everything that any role allows a workload, which cannot be an admin.
-const WORKLOAD_ROLES: [&str; 5] = ["key-admin", "key-user", "entry-admin", "policy-admin", "auditor"];
+const WORKLOAD_ROLES: [&str; 6] = ["key-admin", "key-user", "entry-admin", "policy-admin", "auditor", "kmip-client"];
 
 const UNAUTHENTICATED: &str = "unauthenticated";
 const NO_ROLE: &str = "no role";
@@ -169,6 +169,11 @@ async fn every_rpc_is_authorized_for_every_credential_and_front_end() {
 async fn set_up(admin: &JsonClient) -> (Vec<Group>, String) {
     admin.must("KeyService.CreateKey", &json!({"parent": NAMESPACE, "keyId": "orders"})).await;
     admin.must("KeyService.CreateAlias", &json!({"parent": NAMESPACE, "aliasId": "spare", "key": KEY})).await;
+    let mut object = parse_rows(REQUESTS).remove("KmipService.CreateKmipObject").expect("has a row").request;
+    (object["parent"], object["identifier"]) = (json!(NAMESPACE), json!("kmip-00000000000000000000000000000000"));
+    admin.must("KmipService.CreateKmipObject", &object).await;
+    let share = json!({"share": r#"permit (principal, action == Action::"UseSharedKmipObject", resource);"#});
+    admin.must("PolicyService.ApplyPolicies", &json!({"parent": NAMESPACE, "changes": {"set": share}})).await;
     admin.enroll_operator("spare").await;
     let certificate_issuer = json!({"name": "certificateIssuers/spare", "subject": "CN=Spare"});
     admin.must("PkiService.CreateCertificateIssuer", &json!({"issuer": certificate_issuer, "selfSigned": true})).await;

@@ -109,8 +109,10 @@ async fn every_action_that_returns_plaintext_is_charged_for_each_item() {
         ),
         (Action::DecryptForSubject, "subject-user", json!({"parent": NAMESPACE, "items": [of_ann, of_ann]}), 1),
     ];
+    // These work only through the KMIP port, whose test charges each of them.
+    let kmip = [Action::ExportKmipObject, Action::EncryptWithKmipObject, Action::DecryptWithKmipObject];
     for action in Action::ALL.iter().filter(|action| Disclosure::of_action(**action).is_some()) {
-        assert!(cases.iter().any(|case| case.0 == *action), "add a case for `{action:?}`");
+        assert!(kmip.contains(action) || cases.iter().any(|case| case.0 == *action), "add a case for `{action:?}`");
     }
     for (number, (action, role, request, calls)) in cases.into_iter().enumerate() {
         let (name, rpc) =
@@ -247,5 +249,21 @@ async fn budget_holds_across_nodes_and_a_restart_of_the_leader() {
     // A block has at most 120 / (8 · 3) items. The restart loses one, and so can a lease during the election.
     let taken = 36 + take_on_all_nodes(&cluster, 200).await;
     assert!((90..=120).contains(&taken), "{taken}");
+
+    // Each node in turn gets the items of a batch that has failed on another, and the budget still holds.
+    let (nodes, name) = (cluster.node_clients().await, format!("{NAMESPACE}/keys/shared"));
+    let request = kms::CreateKeyRequest { shared_budget: budget, ..create_request("shared") };
+    nodes[0].keys().create(request).await.expect("creates");
+    let good = encrypt(&nodes[0], &name).await.expect("encrypts").ciphertext;
+    let is_admitted = async |node: &Client, ciphertext: &[u8]| {
+        let items = vec![kms::DecryptItem { ciphertext: ciphertext.into(), ..Default::default() }; 100];
+        let request = kms::BatchDecryptRequest { name: name.clone(), items, ..Default::default() };
+        node.crypto().batch_decrypt(request).await.is_ok()
+    };
+    for (node, ciphertext) in nodes.iter().zip([&ciphertext, &ciphertext, &good]) {
+        wait_until("a batch that fits in the budget", || is_admitted(node, ciphertext)).await;
+    }
+    let rest = futures::future::join_all(nodes.iter().map(|node| take(node.clone(), good.clone(), 200))).await;
+    assert!((10..=20).contains(&rest.iter().sum::<u64>()), "{rest:?}");
     cluster.stop_all().await;
 }

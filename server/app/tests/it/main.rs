@@ -40,6 +40,7 @@ mod key_import_export;
 mod key_lifecycle;
 mod key_settings;
 mod key_version_activity;
+mod kmip;
 mod login_roles;
 mod manifests;
 mod masking;

@@ -35,7 +35,7 @@ const EDITS: &[(&str, &str)] = &[
     (", max_keys: 10", ""),
     ("level: low", "level: high"),
     ("203.0.113.9/32, ", ""),
-    (", disabled_rules: [random]", ""),
+    (", disabled_rules: [random], deferred_audit_sync: true", ""),
     ("client_id: cli, ", ""),
     ("\"Sign\"", "\"Verify\""),
     ("audience: a", "audience: b"),

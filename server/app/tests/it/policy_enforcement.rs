@@ -611,7 +611,19 @@ async fn token_does_not_outlive_its_x509_svid() {
     assert!(text(&created["expireTime"]) < limit.as_str(), "expires at {}", created["expireTime"]);
 
     let holder = admin.with_bearer(text(&created["token"]));
-    holder.must("ClusterService.WhoAmI", &json!({})).await;
+    for client in [&holder, &workload, &workload] {
+        client.must("ClusterService.WhoAmI", &json!({})).await;
+    }
+    // The change and the connection's first read name the certificate that was issued. The other calls do not.
+    let details = async |search: Value, name: &str| -> Vec<Value> {
+        let response = admin.must("AuditService.Search", &search).await;
+        response["records"].as_array().into_iter().flatten().map(|record| record["detail"][name].clone()).collect()
+    };
+    let presented = || details(json!({"principal": created["principal"], "outcome": "allow"}), "caller_certificate");
+    wait_until("the workload's audit records", || async { presented().await.len() == 4 }).await;
+    let issued = details(json!({"action": "SvidService.IssueX509Svid", "outcome": "allow"}), "certificate").await;
+    assert_eq!(presented().await.iter().filter(|hash| !hash.is_null()).collect::<Vec<_>>(), [&issued[0]; 2]);
+
     let revoke = json!({"parent": NAMESPACE, "spiffeId": created["principal"]});
     admin.must("IdentityService.RevokeSvids", &revoke).await;
     assert_eq!(refusal(&holder, "ClusterService.WhoAmI", &json!({})).await.reason, Reason::CredentialRejected);

@@ -80,9 +80,12 @@ async fn slow_policies_limit_only_the_tenant_that_evaluates_them() {
             context.encryption_context.hasTag("id") && context.encryption_context.getTag("id") == "{number}" }};"#
         )
     };
-    let slow: String = (0..300).map(statement).collect();
-    for parent in [EVIL, PAY] {
-        admin.must(APPLY, &set_policy(parent, "slow", &slow)).await;
+    // On a busy machine, validating all 300 statements in one call can exceed its deadline.
+    for part in 0..5 {
+        let slow: String = (60 * part..60 * (part + 1)).map(statement).collect();
+        for parent in [EVIL, PAY] {
+            admin.must(APPLY, &set_policy(parent, &format!("slow-{part}"), &slow)).await;
+        }
     }
     let eve = admin.with_identity(&enroll(&cluster, "eve", "key-user", EVIL).await);
     let pat = admin.with_identity(&enroll(&cluster, "pat", "key-user", PAY).await);

@@ -3,7 +3,7 @@
 use kernel::common::clock;
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
-use state::{ClockSample, Command, NodeChange, NodeCommand};
+use state::{AuditCommand, ClockSample, Command, NodeChange, NodeCommand};
 use types::limits;
 
 use crate::status::build_node_report;
@@ -23,6 +23,19 @@ impl NodeReporter {
             if clock::sample().boot.0.saturating_sub(last.boot.0) < limits::NODE_REPORT_INTERVAL.0 {
                 return;
             }
+        }
+        // A report says that its head covers the calls so far, so there is none while a deferred sync is stuck.
+        if unsealed.audit.sync_lag() > limits::NODE_REPORT_INTERVAL.to_std() {
+            return;
+        }
+        // No head after a power cut is committed without the gap.
+        if let Some(index) = unsealed.audit.possible_loss() {
+            let command = Command::Audit(AuditCommand::Unsynced { node: unsealed.node, index });
+            if let Err(refusal) = unsealed.propose_own(command).await {
+                return tracing::debug!(%refusal, "failed to report that audit records may be missing");
+            }
+            tracing::warn!(index, "unsynced audit records before this index may have been lost");
+            unsealed.audit.clear_possible_loss().await;
         }
         record_own_addresses(node, unsealed).await;
         if let Err(refusal) = unsealed.record_placement().await {

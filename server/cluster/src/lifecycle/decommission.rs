@@ -42,9 +42,10 @@ pub async fn retire(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Result<u6
     // Return the node lease and stop renewing it, so that revocations do not wait for this node to apply them.
     node.local::<PhaseControl>().retired.store(true, Ordering::Relaxed);
     unsealed.suspend_lease().await;
+    let synced = unsealed.sync_audit().await;
     let (report, _) = build_node_report(node, unsealed);
     let size = report.audit_size;
-    let reported = unsealed.propose_own(Command::Node(NodeCommand::Report(report))).await;
+    let reported = synced.and(unsealed.propose_own(Command::Node(NodeCommand::Report(report))).await);
     if let Err(refusal) = node.app.flush_activity(unsealed).await {
         tracing::warn!(%refusal, "failed to report this node's final key activity; no key version can be considered idle until a week after the node's removal");
     }

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt as _, Limited};
 use kernel::common::aws;
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, AwsAuthorizer};
-use object_store::client::{HttpConnector as _, HttpRequest, HttpRequestBody, ReqwestConnector};
+use object_store::client::{HttpConnector as _, HttpRequest, HttpRequestBody};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use zeroize::Zeroizing;
@@ -120,10 +120,9 @@ async fn send(config: AwsKmsConfig, mut request: HttpRequest) -> Result<(u16, Ze
     let signed = AwsAuthorizer::new(&credential, "kms", &config.region).try_authorize(&mut request, None);
     signed.map_err(|error| credentials_error(&error))?;
 
-    let options = aws::client_options(Some(config.endpoint.as_str()), config.ca_file.as_deref());
-    let options = options.map_err(|reason| unreachable_error(&std::io::Error::other(reason)))?;
-    let client = ReqwestConnector::default().connect(&options.with_timeout(STEP_TIMEOUT));
-    let client = client.map_err(|error| unreachable_error(&error))?;
+    let connector = aws::Connector::new(Some(config.endpoint.as_str()), config.ca_file.as_deref(), STEP_TIMEOUT);
+    let connector = connector.map_err(|reason| unreachable_error(&std::io::Error::other(reason)))?;
+    let client = connector.connect(&connector.options).map_err(|error| unreachable_error(&error))?;
     let response = client.execute(request).await.map_err(|error| unreachable_error(&error))?;
     let status = response.status().as_u16();
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;

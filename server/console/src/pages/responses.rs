@@ -113,6 +113,7 @@ async fn settings_section(context: &Context) -> Option<Section> {
                 ("Enforced rules", enforced_rules(&settings.enforced_rules)),
                 ("Contained at once", Cell::text(format!("At most {}", settings.max_contained))),
                 ("Duration", Cell::text(duration(settings.response_duration))),
+                ("Deferred audit sync", Cell::text(if settings.deferred_audit_sync { "On" } else { "Off" })),
             ]),
             Part::Command("chancery security rule enforce RULE".to_owned()),
         ],

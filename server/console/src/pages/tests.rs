@@ -17,7 +17,7 @@ use proto::ca::v1::{
 use proto::cluster::v1::{Binding, WhoAmIResponse};
 use proto::compliance::v1::{CheckEvidence, CheckResult, ComplianceStatus, CreateExceptionRequest};
 use proto::kms::v1::{
-    CreateKeyRequest, Hold, Key, ListHoldsResponse, ListKeysRequest, ListKeysResponse, ListSubjectsResponse,
+    CreateKeyRequest, Hold, Key, KmipObject, ListHoldsResponse, ListKeysRequest, ListKeysResponse, ListSubjectsResponse,
 };
 use proto::security::v1::{Chart, Evidence, Finding, ListFindingsResponse, ServiceEdge, ServiceGraph};
 use tower::ServiceExt as _;
@@ -225,6 +225,22 @@ async fn hostile_text_is_escaped() {
 }
 
 #[tokio::test]
+async fn kmip_object_names_its_client_and_cannot_be_rotated_or_created() {
+    let admin = Browser::with_role("admin", "cluster");
+    let (owner, names) = ("spiffe://td/ns/pay/login/ceph".to_owned(), vec![HOSTILE.to_owned()]);
+    let object = Key { kmip: Some(KmipObject { owner, names, ..Default::default() }), ..key("kmip-01") };
+    admin.reply(Action::GetKey, &object);
+    admin.reply(Action::ListKeys, &ListKeysResponse { keys: vec![object], ..Default::default() });
+    for path in ["/console/keys", "/console/keys/pay/kmip-01"] {
+        let html = admin.get(path).await.html;
+        assert!(html.contains("ceph") && html.contains("alert(1)") && !html.contains("<script>"), "{path}");
+        assert!(!html.contains("/rotate") && !html.contains("Try it"), "{path}");
+    }
+    let form = admin.get("/console/keys/new").await.html;
+    assert!(form.contains("aes-256-gcm") && !form.contains("kmip-aes"));
+}
+
+#[tokio::test]
 async fn finding_page_charts_the_activity_against_the_baseline() {
     let admin = Browser::with_role("admin", "cluster");
     admin.reply(Action::GetFinding, &Finding::default());
@@ -389,7 +405,8 @@ async fn paging_leads_forward_and_back_with_bounded_urls() {
     let previous = tenant.get(&path).await.after("rel=\"prev\" href=\"");
     assert!(tenant.get(&previous).await.html.contains("Page 50"));
     let request: ListKeysRequest = tenant.request(Action::ListKeys);
-    assert_eq!((request.page_token, request.filter.as_str()), (token(49), "name = \"namespaces/pay/keys/*ca*\""));
+    let filter = r#"name = "namespaces/pay/keys/*ca*" OR kmip.names:"ca" OR kmip.identifier = "ca""#;
+    assert_eq!((request.page_token, request.filter.as_str()), (token(49), filter));
 
     tenant.reply(Action::ListKeys, &ListKeysResponse { keys: Vec::new(), next_page_token: token(1) });
     let html = tenant.get("/console/keys?q=ca").await.html;

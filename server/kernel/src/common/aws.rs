@@ -10,12 +10,16 @@ use std::time::Duration;
 
 use config::S3Location;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
 use object_store::prefix::PrefixStore;
-use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
+use object_store::{ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
 use tokio::runtime::{Builder, Runtime};
+use transport::https;
 
 /// Time limit for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit for connecting, which is also `object_store`'s default.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retries of one S3 request. Further retries are left to the caller, which counts them as failures.
 const REQUEST_RETRIES: usize = 2;
 /// Maximum length of an error message, in characters.
@@ -25,6 +29,15 @@ const ERROR_LENGTH_MAX: usize = 400;
 static RUNTIME: LazyLock<io::Result<Runtime>> =
     LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).thread_name("aws").enable_all().build());
 
+/// Creates the HTTP clients for an endpoint.
+#[derive(Debug)]
+pub struct Connector {
+    /// The options of a client for the endpoint itself.
+    pub options: ClientOptions,
+    /// The client for a CA file. `object_store`'s own would refuse a server whose certificate is itself in the file.
+    pinned: Option<HttpClient>,
+}
+
 /// Creates a client for the objects under a prefix. This reads certificate files, but sends no request.
 pub fn open_s3(location: &S3Location) -> Result<Arc<dyn ObjectStore>, String> {
     let S3Location { bucket, prefix, endpoint, region, ca_file } = location.clone();
@@ -32,9 +45,11 @@ pub fn open_s3(location: &S3Location) -> Result<Arc<dyn ObjectStore>, String> {
     let builder = AmazonS3Builder::from_env();
     let keys = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
     let endpoint = endpoint.or_else(|| keys.iter().find_map(|key| builder.get_config_value(key)));
+    let connector = Connector::new(endpoint.as_deref(), ca_file.as_deref(), REQUEST_TIMEOUT)?;
     let mut builder = builder
         .with_bucket_name(bucket)
-        .with_client_options(client_options(endpoint.as_deref(), ca_file.as_deref())?)
+        .with_client_options(connector.options.clone())
+        .with_http_connector(connector)
         .with_retry(retry)
         // A bucket with object lock rejects uploads that have no checksum.
         .with_checksum_algorithm(Checksum::SHA256);
@@ -48,20 +63,27 @@ pub fn open_s3(location: &S3Location) -> Result<Arc<dyn ObjectStore>, String> {
     Ok(Arc::new(PrefixStore::new(store, prefix)))
 }
 
-/// Returns the HTTP options for an endpoint. With `ca_file`, only the CAs in that file are trusted.
-pub fn client_options(endpoint: Option<&str>, ca_file: Option<&Path>) -> Result<ClientOptions, String> {
-    let allow_http = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
-    let options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_allow_http(allow_http);
-    let Some(file) = ca_file else { return Ok(options) };
-    if allow_http {
-        return Err("`ca_file` does not apply to an http:// endpoint: remove it, or check AWS_ENDPOINT_URL".to_owned());
+impl Connector {
+    /// With `ca_file`, only the certificates in that file are trusted. `timeout` limits each request.
+    pub fn new(endpoint: Option<&str>, ca_file: Option<&Path>, timeout: Duration) -> Result<Self, String> {
+        let allow_http = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
+        let options = ClientOptions::new().with_timeout(timeout).with_allow_http(allow_http);
+        let Some(file) = ca_file else { return Ok(Self { options, pinned: None }) };
+        if allow_http {
+            return Err("`ca_file` does not apply to an http:// endpoint: remove it, or check AWS_ENDPOINT_URL".into());
+        }
+        let builder = https::client_builder(https::tls_from_file(file)?).https_only(true).user_agent("chancery");
+        let client = builder.timeout(timeout).connect_timeout(CONNECT_TIMEOUT).build();
+        Ok(Self { options, pinned: Some(HttpClient::new(client.map_err(|error| describe(&error))?)) })
     }
-    let pem = std::fs::read(file).map_err(|error| format!("`{}`: {error}", file.display()))?;
-    let roots = Certificate::from_pem_bundle(&pem).unwrap_or_default();
-    if roots.is_empty() {
-        return Err(format!("`{}` contains no valid PEM certificates", file.display()));
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        // The credentials of a container or an instance come over plain HTTP.
+        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp).is_some_and(|value| value == "true");
+        self.pinned.clone().filter(|_| !allows_http).map_or_else(|| ReqwestConnector::default().connect(options), Ok)
     }
-    Ok(roots.into_iter().fold(options.with_no_system_certificates(true), ClientOptions::with_root_certificate))
 }
 
 /// Runs a request and blocks the calling thread until it ends.

@@ -33,6 +33,8 @@ pub struct Metrics {
     pub lease: Gauge,
     /// Number of records in the node's own audit log.
     pub audit_records: Gauge,
+    /// 1 while the setting `deferred_audit_sync` is on.
+    pub audit_sync_deferred: Gauge,
     /// Seconds by which the node's clock is ahead of the cluster's median clock.
     clock_skew: Gauge<f64, AtomicU64>,
     /// Nodes, including this one, whose latest state hash equals ours at the same index.
@@ -87,6 +89,7 @@ impl Metrics {
             applied: add(&mut registry, "raft_applied_index", "Last applied log index"),
             lease: add(&mut registry, "node_lease", "1 while the node may serve and sign"),
             audit_records: add(&mut registry, "audit_records", "Records in this node's audit log"),
+            audit_sync_deferred: add(&mut registry, "audit_sync_deferred", "1 while audit syncs are deferred"),
             state_hash_matching: add(
                 &mut registry,
                 "state_hash_matching_nodes",

@@ -25,13 +25,13 @@ pub struct ApiConnection {
 impl ApiConnection {
     /// Returns the credentials of the connection that is attached to a request's `extensions`.
     pub fn credentials(extensions: &http::Extensions, front_end: FrontEnd) -> Credentials {
-        match extensions.get::<Self>() {
-            Some(Self { source, certificates, spki, .. }) => {
-                let certificates = Arc::clone(certificates);
-                Credentials { certificates, spki: *spki, bearer: None, source: Some(*source), front_end, route: None }
-            }
-            None => Credentials::anonymous(front_end),
-        }
+        extensions.get::<Self>().map_or_else(|| Credentials::anonymous(front_end), |own| own.to_credentials(front_end))
+    }
+
+    /// Returns the credentials of this connection.
+    pub fn to_credentials(&self, front_end: FrontEnd) -> Credentials {
+        let (certificates, source) = (Arc::clone(&self.certificates), Some(self.source));
+        Credentials { certificates, spki: self.spki, bearer: None, source, front_end, route: None }
     }
 
     /// Returns the source address of the connection that is attached to a request's `extensions`.

@@ -94,8 +94,9 @@ pub fn load(keyring: &Keyring, state: &State, key: &CertificateIssuerKey) -> Res
     }
     let (key_set, wrapped) = split_key_set(&key.key_wrapped);
     let wrapping_key = wrapping_key(keyring, state, key_set)?;
-    let pkcs8 = crypto::wrap::unwrap(wrapping_key.expose(), &associated_data(key.id), wrapped);
-    IssuerKey::from_pkcs8(key.key_type, pkcs8.map_err(log_internal)?.expose()).map_err(log_internal)
+    // The associated data authenticates that the public key belongs to the private key.
+    let pkcs8 = crypto::wrap::unwrap(wrapping_key.expose(), &associated_data(ca::spki_hash(&key.spki)), wrapped);
+    Ok(IssuerKey::from_authenticated(key.key_type, pkcs8.map_err(log_internal)?, key.spki.clone()))
 }
 
 /// Signs a certificate with the active version of the profile's issuer. A stored one must not leave this node until
@@ -152,7 +153,7 @@ fn unstored_serial(
     random: &Serial,
     end_hour: u64,
 ) -> Result<Serial, Refusal> {
-    let secret = key_sets::derive(&keyring.cluster_key_of(ClusterKeys::of(state)?, 0)?, &[b"unstored serial"]);
+    let secret = keyring.unstored_serial_key(ClusterKeys::of(state)?)?;
     let head: Vec<u8> =
         random.as_bytes().iter().copied().take(9).chain(end_hour.to_be_bytes().into_iter().skip(5)).collect();
     let tag = crypto::mac::hmac_sha256(secret.expose(), &[&key.0, &head]);

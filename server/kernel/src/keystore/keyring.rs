@@ -29,6 +29,7 @@ pub struct Keyring {
     /// The HMAC key for pseudonyms of sensitive values in audit records. Derived on first use.
     pseudonym_key: OnceLock<Secret<32>>,
     fingerprint_key: OnceLock<Secret<32>>,
+    unstored_serial_key: OnceLock<Secret<32>>,
     key_cache: Arc<KeyCache>,
     /// Held while generating a key with a slow algorithm, such as RSA. Contains the last generated key if the request
     /// for it was canceled.
@@ -93,6 +94,7 @@ impl Keyring {
             roots: RwLock::default(),
             pseudonym_key: OnceLock::new(),
             fingerprint_key: OnceLock::new(),
+            unstored_serial_key: OnceLock::new(),
             key_cache: Arc::default(),
             generation_lock: Arc::default(),
             generation_turns: FairSemaphore::new("key generations", None, 1),
@@ -429,6 +431,11 @@ impl Keyring {
     /// Returns the key of [`crate::pipeline::pseudonym::fingerprinter`].
     pub(crate) fn fingerprint_key(&self, keys: ClusterKeys<'_>) -> Result<&Secret<32>, Refusal> {
         self.permanent_key(&self.fingerprint_key, keys, b"audit sketch")
+    }
+
+    /// Returns the key of the MAC in the serial numbers of certificates that skip the inventory.
+    pub(super) fn unstored_serial_key(&self, keys: ClusterKeys<'_>) -> Result<&Secret<32>, Refusal> {
+        self.permanent_key(&self.unstored_serial_key, keys, b"unstored serial")
     }
 
     /// Derives a key from the first cluster key, because a key that changes would make older audit records incomparable.

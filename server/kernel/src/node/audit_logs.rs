@@ -171,6 +171,8 @@ pub async fn await_copy(unsealed: &UnsealedNode, log: LogName, size: u64) {
 /// # Errors
 /// Returns [`Reason::NoQuorum`] after a second.
 pub async fn commit_head(unsealed: &UnsealedNode) -> Result<(), Refusal> {
+    let timed_out = || Refusal::new(Reason::NoQuorum, "timed out committing the head of the audit log");
+    timeout(CATCH_UP_STEP_TIMEOUT, unsealed.sync_audit()).await.map_err(|_| timed_out())??;
     let size = unsealed.audit_head().size;
     let is_committed = |state: &State| state.report(unsealed.node).map_or(0, |report| report.audit_size) >= size;
     if is_committed(&unsealed.state()) {
@@ -180,7 +182,7 @@ pub async fn commit_head(unsealed: &UnsealedNode) -> Result<(), Refusal> {
     let mut views = unsealed.raft.watch_state();
     match timeout(CATCH_UP_STEP_TIMEOUT, views.wait_for(|view| is_committed(&view.state.state))).await {
         Ok(Ok(_)) => Ok(()),
-        _ => Err(Refusal::new(Reason::NoQuorum, "timed out committing the head of the audit log")),
+        _ => Err(timed_out()),
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use audit::{Event, Head};
-use audit_store::AuditStore;
+use audit_store::{AuditStore, Durability};
 use daemon::Supervisor;
 use futures::{FutureExt as _, TryFutureExt as _};
 use parking_lot::Mutex;
@@ -351,14 +351,34 @@ impl UnsealedNode {
         self.audit.head(log).unwrap_or_else(|| Head::empty(log))
     }
 
-    /// Writes an audit record. The response may be sent only after this succeeds (invariant 6).
+    /// Waits until [`Self::audit_head`] covers every call that this node has answered.
+    ///
+    /// # Errors
+    /// Fails if syncs are deferred and the disk has failed or is hung.
+    pub async fn sync_audit(&self) -> Result<(), Refusal> {
+        if self.state().defers_audit_sync() {
+            self.unless_hung(Disk::Audit, self.audit.sync()).await??;
+        }
+        Ok(())
+    }
+
+    /// Writes and syncs an audit record. The response may be sent only after this succeeds (invariant 6).
     ///
     /// # Errors
     /// Returns [`Reason::AuditUnavailable`] if the write fails, and [`Reason::NodeNotReady`] if it hangs. The response
     /// must then be withheld.
-    pub fn record_audit(&self, mut event: Event) -> impl Future<Output = Result<(), Refusal>> {
+    pub fn record_audit(&self, event: Event) -> impl Future<Output = Result<(), Refusal>> {
+        self.append_audit(event, Durability::Synced)
+    }
+
+    /// Like [`Self::record_audit`], but waits for `until`.
+    pub(crate) fn append_audit(
+        &self,
+        mut event: Event,
+        until: Durability,
+    ) -> impl Future<Output = Result<(), Refusal>> {
         event.at = self.correct_time(event.at);
-        let append = self.audit.append(event).map_ok(drop).map_err(|error| {
+        let append = self.audit.append(event, until).map_ok(drop).map_err(|error| {
             tracing::error!(%error, "response withheld because its audit record could not be written");
             Refusal::new(
                 Reason::AuditUnavailable,

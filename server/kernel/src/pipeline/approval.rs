@@ -115,10 +115,6 @@ struct CheckedSteps {
 impl Mutation<()> for wire::CreateApprovalRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn trim(&mut self) {
         trim(&mut self.steps, PLAN_STEPS_MAX);
     }
@@ -191,10 +187,6 @@ struct PreparedPlan {
 impl Mutation<()> for wire::ExecutePlanRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn prepare_for(
         &self,
         node: &Arc<Node>,
@@ -230,10 +222,6 @@ impl Mutation<()> for wire::ExecutePlanRequest {
         };
         let steps = plan.steps.clone();
         Ok(Command::Approval(ApprovalCommand::Execute { approval: parse_name(&self.name)?, steps }))
-    }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ExecutePlanResponse, Refusal> {
-        Ok(wire::ExecutePlanResponse {})
     }
 }
 

@@ -1,9 +1,12 @@
 //! Writes the audit record and metrics of a request.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use audit::{Detail, Outcome, Text};
+use audit_store::Durability;
 use futures::FutureExt as _;
+use types::action::{ActionKind, Oversight};
 use types::{Action, Reason, Refusal, RequestId};
 
 use super::authn::{Caller, Credentials, identify_rejected};
@@ -66,14 +69,23 @@ impl<'a> AuditScope<'a> {
         event.request_id = request_id;
         event.outcome = outcome;
         let decision = caller.authorization.denied_step.get().unwrap_or(&caller.authorization.detail);
-        let detail = self.denied_versions.add_to_detail(target, caller.add_route(detail)).merge(decision);
+        let detail = caller.add_certificate(caller.add_route(detail));
+        let detail = self.denied_versions.add_to_detail(target, detail).merge(decision);
         event.detail = match target.and_then(Target::alias) {
             Some(alias) => detail.text("alias", alias.as_str()),
             None if matches!(target, Some(Target::Ciphertext(_, Some(_)))) => detail.count("indirect", 1),
             None => detail,
         };
         caller.admission.charge_audit_bytes(super::admission::record_bytes(&event));
-        unsealed.record_audit(event)
+        let is_deferred = may_defer_sync(self.action) && unsealed.state().defers_audit_sync();
+        // The detector skips some refusals, so only an allowed call counts.
+        let chain = caller.unrecorded_svid().filter(|_| event.outcome == Outcome::Allow).cloned();
+        let appended = unsealed.append_audit(event, if is_deferred { Durability::Written } else { Durability::Synced });
+        appended.inspect(move |result| {
+            if let (Some(chain), Ok(())) = (chain, result) {
+                chain.is_leaf_recorded.store(true, Relaxed);
+            }
+        })
     }
 
     /// Counts an authentication failure. These are aggregated before they are written to the audit log.
@@ -127,6 +139,13 @@ pub(super) fn count_authn_failure(
         }
         None => node.authn_failures.count(action, credentials.source, note.map(str::to_owned)),
     }
+}
+
+/// Returns whether the setting `deferred_audit_sync` applies to an action. It covers reads and the routine uses of
+/// keys, but no change, export, backup or use of a seal.
+fn may_defer_sync(action: Action) -> bool {
+    matches!((action.kind(), action.oversight()), (ActionKind::Read, _) | (ActionKind::Use, Oversight::Grant))
+        && action != Action::ExportKmipObject
 }
 
 /// Classifies a refusal as an access denial or as a failure to execute.

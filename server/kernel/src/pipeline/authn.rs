@@ -1,15 +1,16 @@
 //! Authentication: maps a request's bearer credential, or else its connection's client certificate, to a principal
 //! (docs/spec/authentication.md).
 //!
-//! A certificate identifies an operator or agent with an enrolled key, or a workload with an SVID. Node keys are
-//! accepted only on the peer port. Unknown, revoked and expired credentials all produce the same error, except that an
+//! A certificate identifies an operator or agent with an enrolled key, a workload with an SVID, or on the KMIP
+//! port a login role. Node keys are accepted only on the peer port. Unknown, revoked and expired credentials all produce the same error, except that an
 //! operator, which has proved that it holds its key, is told that the key has expired.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use access::provider::VerifiedUser;
-use audit::{Detail, Event, Tenant, Text};
+use audit::{Detail, DetailValue, Event, Tenant, Text};
 use ca::acme::Thumbprint;
 use ca::{AuthorityState, Bundle, Bundles};
 use http::HeaderMap;
@@ -214,6 +215,21 @@ impl Caller {
         self.credentials.route.iter().fold(detail, |detail, route| route.add_to_detail(detail))
     }
 
+    /// Returns the chain of the caller's X.509-SVID, until the audit log has its hash for this connection.
+    pub(super) fn unrecorded_svid(&self) -> Option<&Arc<PeerCertificates>> {
+        let is_svid = self.authentication.kind == CredentialKind::X509Svid && self.spki.is_some();
+        Some(&self.credentials.certificates).filter(|chain| is_svid && !chain.is_leaf_recorded.load(Relaxed))
+    }
+
+    /// Adds that hash to the details of an audit record. The serial number alone does not identify a certificate,
+    /// because a forger can copy it.
+    pub(super) fn add_certificate(&self, detail: Detail) -> Detail {
+        match self.unrecorded_svid().and_then(|chain| chain.leaf_hash()) {
+            Some(hash) => detail.with("caller_certificate", DetailValue::Digest(hash)),
+            None => detail,
+        }
+    }
+
     /// Returns the request to a Vault mount that the call serves.
     pub(super) fn vault_request(&self) -> Option<VaultRequest> {
         self.credentials.route.as_ref()?.vault.clone()
@@ -397,6 +413,9 @@ fn authenticate_at(state: &StateView, credentials: &Credentials, now: Time) -> R
             Some((_, Some(_))) | None => Err(bearer_rejected()),
         };
     }
+    if let Some((holder, rejection)) = login_role_certificate(state, credentials, now) {
+        return rejection.map_or_else(|| Ok(Caller::for_bearer(holder, credentials)), |_| Err(rejected()));
+    }
     let spki = credentials.spki.ok_or_else(rejected)?;
     match state.principal_by_spki(&spki, now) {
         // Node keys are accepted only on the peer port.
@@ -424,6 +443,9 @@ pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) ->
         let (holder, cause) = bearer.identify(state, credentials.source, credentials.front_end, now)?;
         return Some((Caller::for_bearer(holder, credentials), cause?));
     }
+    if let Some((holder, cause)) = login_role_certificate(state, credentials, now) {
+        return Some((Caller::for_bearer(holder, credentials), cause?));
+    }
     let spki = credentials.spki?;
     if let Some(holder) = state.spki_holder(&spki) {
         let cause = match state.principal_by_spki(&spki, now) {
@@ -438,6 +460,17 @@ pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) ->
         None => ("expired", credentials.certificates.expired_svid(now, || untainted_roots(state))?),
     };
     Some((Caller::for_svid(svid, spki, credentials), cause))
+}
+
+/// Returns the login role that the client certificate was enrolled for, and why it is rejected, if it is. It lasts for
+/// years, so it works only on the KMIP port.
+fn login_role_certificate(
+    state: &State,
+    credentials: &Credentials,
+    now: Time,
+) -> Option<(Holder, Option<&'static str>)> {
+    let hash = (credentials.front_end == FrontEnd::Kmip).then(|| credentials.certificates.leaf_hash())??;
+    Holder::of_certificate(state, &hash, credentials.source, now)
 }
 
 fn verified_svid(state: &StateView, credentials: &Credentials, now: Time) -> Option<VerifiedSvid> {

@@ -18,7 +18,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use parking_lot::Mutex;
 use state::rows::IdentityProvider;
-use state::{AccessTokenKind, AwsSession, State, TokenOrigin, codec};
+use state::{AccessTokenKind, AwsSession, State, TokenGrant, TokenOrigin, codec};
 use types::limits::BEARER_BYTES_MAX;
 use types::{Authentication, CredentialKind, FrontEnd, Millis, Principal, Revision, SpiffeId, Time, TokenId};
 use zeroize::Zeroizing;
@@ -114,9 +114,48 @@ pub(super) fn token_credential(id: TokenId, kind: AccessTokenKind) -> Text {
     let prefix = match kind {
         AccessTokenKind::Login => "login",
         AccessTokenKind::FixedToken => "fixed-token",
+        AccessTokenKind::Certificate => "certificate",
         _ => "token",
     };
     Text::sanitize(&format!("{prefix}:{id}"))
+}
+
+/// Returns the ID of the row that accepts the client certificate with this SHA-256 for a login role.
+pub fn certificate_id(hash: &[u8; 32]) -> TokenId {
+    TokenId(hash.first_chunk().copied().unwrap_or_default())
+}
+
+impl Holder {
+    /// Like [`Bearer::identify`], for the client certificate of a login role that has this SHA-256.
+    pub(super) fn of_certificate(
+        state: &State,
+        hash: &[u8; 32],
+        source: Option<SocketAddr>,
+        now: Time,
+    ) -> Option<(Self, Option<&'static str>)> {
+        let id = certificate_id(hash);
+        let row = state.access_token(&id).filter(|row| row.grant.kind() == AccessTokenKind::Certificate)?;
+        let holder = Self::of_token(id, &row.grant, hash)?;
+        let rejection = state.access_token_rejection(row, now).or_else(|| holder.address_rejection(state, source));
+        Some((holder, rejection))
+    }
+
+    fn of_token(id: TokenId, grant: &TokenGrant, secret_hash: &[u8; 32]) -> Option<Self> {
+        crypto::constant_time::eq(&grant.secret_hash, secret_hash).then(|| Self {
+            principal: grant.principal.clone(),
+            authentication: grant.authentication.clone(),
+            credential: token_credential(id, grant.kind()),
+            expires: grant.expires,
+            token: Some(id),
+            origin: (grant.kind() == AccessTokenKind::Login).then_some(TokenOrigin::Login(id)),
+        })
+    }
+
+    fn address_rejection(&self, state: &State, source: Option<SocketAddr>) -> Option<&'static str> {
+        let is_misplaced = matches!(&self.principal, Principal::Workload(id) if id.login_role().is_some())
+            && !state.login_role_allows(&self.principal, source.map(|source| source.ip()));
+        is_misplaced.then_some("wrong_address")
+    }
 }
 
 impl BearerCache {
@@ -191,27 +230,16 @@ impl Bearer {
         now: Time,
     ) -> Option<(Holder, Option<&'static str>)> {
         let (holder, rejection) = self.holder(state, front_end, now)?;
-        let is_misplaced = matches!(&holder.principal, Principal::Workload(id) if id.login_role().is_some())
-            && !state.login_role_allows(&holder.principal, source.map(|source| source.ip()));
-        Some((holder, rejection.or(is_misplaced.then_some("wrong_address"))))
+        let rejection = rejection.or_else(|| holder.address_rejection(state, source));
+        Some((holder, rejection))
     }
 
     fn holder(&self, state: &State, front_end: FrontEnd, now: Time) -> Option<(Holder, Option<&'static str>)> {
         match &self.form {
             Form::Token { id, secret_hash } => {
-                let row = state.access_token(id).filter(|row| row.grant.kind() != AccessTokenKind::SecretId)?;
-                let (grant, is_login) = (&row.grant, row.grant.kind() == AccessTokenKind::Login);
-                if !crypto::constant_time::eq(&grant.secret_hash, secret_hash) {
-                    return None;
-                }
-                let holder = Holder {
-                    principal: grant.principal.clone(),
-                    authentication: grant.authentication.clone(),
-                    credential: token_credential(*id, grant.kind()),
-                    expires: grant.expires,
-                    token: Some(*id),
-                    origin: is_login.then_some(TokenOrigin::Login(*id)),
-                };
+                let is_bearer = |kind| !matches!(kind, AccessTokenKind::SecretId | AccessTokenKind::Certificate);
+                let row = state.access_token(id).filter(|row| is_bearer(row.grant.kind()))?;
+                let holder = Holder::of_token(*id, &row.grant, secret_hash)?;
                 let rejection = state.access_token_rejection(row, now);
                 // The session of a login link can do only what the console's pages offer.
                 let is_outside_console = row.link.is_some() && front_end != FrontEnd::Console;

@@ -3,11 +3,13 @@
 //! An authorized query reserves its items before it runs, from blocks that the cluster has leased to this node. The
 //! items that it does not return, because they or the whole call failed, go back to those blocks.
 
+use std::sync::Arc;
+
 use audit::Detail;
 use state::rows::BudgetAccount;
 use state::{BudgetLease, Command, Reply, State, UsageCommand};
 use types::budget::Disclosure;
-use types::limits::{BUDGET_LOW_PERCENT, BUDGETS_PER_CALL_MAX};
+use types::limits::{BUDGET_LOW_PERCENT, BUDGETS_PER_CALL_MAX, NODE_REPORT_INTERVAL, USAGE_BLOCK_DIVISOR};
 use types::{Action, Budget, Reason, Refusal};
 
 use super::authn::Caller;
@@ -25,6 +27,26 @@ use crate::node::unsealed::UnsealedNode;
 pub fn remaining_items(unsealed: &UnsealedNode, state: &State, account: &BudgetAccount, budget: Budget) -> u64 {
     let held = unsealed.local::<BudgetBlocks>().remaining(account, budget, state.time());
     state.unleased_items(account, budget).saturating_add(held)
+}
+
+/// Drops the blocks of past periods, and gives back the items that failed calls have left on this node, so that other
+/// nodes can use them. Runs until the node is sealed or stopped.
+pub async fn release_blocks(unsealed: Arc<UnsealedNode>) {
+    let blocks = unsealed.local::<BudgetBlocks>();
+    while unsealed.stop.run_until_cancelled(tokio::time::sleep(NODE_REPORT_INTERVAL.to_std())).await.is_some() {
+        let (nodes, now) = (unsealed.state().nodes().count() as u64, unsealed.state().time());
+        blocks.prune(now);
+        while nodes > 1
+            && unsealed.lease.check(ClockReading::now()).is_ok()
+            && let Some((command, _lease_lock)) = blocks.take_excess(USAGE_BLOCK_DIVISOR.saturating_mul(nodes), now)
+        {
+            // If this fails, the items are lost, because a retry could return them twice.
+            if unsealed.propose_own(Command::Usage(command)).await.is_ok() {
+                // A call that waits for the lock must see the new count.
+                let _unconfirmed = unsealed.fresh_state().await;
+            }
+        }
+    }
 }
 
 /// Returns what an authorized call discloses, if a budget may apply to it.
@@ -83,7 +105,7 @@ pub(super) async fn try_reserve(
         budgets.into_iter().filter(|(account, budget)| blocks.remaining(account, *budget, state.time()) < items);
     let scarcest = short.min_by_key(|(account, budget)| remaining_items(unsealed, state, account, *budget));
     let Some((account, budget)) = scarcest else { return Ok(None) };
-    let lease_guard = blocks.lease_lock(&account, state.time()).lock_owned().await;
+    let lease_guard = blocks.lease_lock(&account).lock_owned().await;
     // A node that is cut off must not refuse from a stale count.
     unsealed.lease.check(ClockReading::now())?;
     let current = unsealed.state();

@@ -4,25 +4,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use state::UsageCommand;
 use state::rows::BudgetAccount;
+use tokio::sync::OwnedMutexGuard;
 use types::{Budget, Time};
-
-/// Minimum number of blocks before those of past periods are dropped.
-const PRUNE_THRESHOLD_MIN: usize = 1_024;
 
 /// A budget and the end of a period, in cluster time. Leased items are valid only for both.
 type Terms = (Budget, Time);
 
 /// This node's block of each caller's budgets.
 #[derive(Clone, Debug, Default)]
-pub(super) struct BudgetBlocks(Arc<Mutex<Blocks>>);
-
-#[derive(Debug, Default)]
-struct Blocks {
-    by_account: HashMap<BudgetAccount, Block>,
-    /// The number of blocks that the last pruning kept.
-    kept: usize,
-}
+pub(super) struct BudgetBlocks(Arc<Mutex<HashMap<BudgetAccount, Block>>>);
 
 #[derive(Debug, Default)]
 struct Block {
@@ -72,11 +64,11 @@ impl BudgetBlocks {
         let mut accounts = Vec::new();
         let mut blocks = self.0.lock();
         for (account, budget) in budgets.iter().filter(|_| items > 0) {
-            let block = blocks.by_account.get(account).filter(|block| block.available(*budget, now) >= items)?;
+            let block = blocks.get(account).filter(|block| block.available(*budget, now) >= items)?;
             accounts.push((account.clone(), block.terms?));
         }
         for (account, _) in &accounts {
-            if let Some(block) = blocks.by_account.get_mut(account) {
+            if let Some(block) = blocks.get_mut(account) {
                 block.remaining = block.remaining.saturating_sub(items);
             }
         }
@@ -84,34 +76,40 @@ impl BudgetBlocks {
     }
 
     /// Returns the lock that is held during a lease, so that concurrent calls share one block.
-    pub(super) fn lease_lock(&self, account: &BudgetAccount, now: Time) -> Arc<tokio::sync::Mutex<()>> {
-        let mut blocks = self.0.lock();
-        blocks.prune(now);
-        Arc::clone(&blocks.by_account.entry(account.clone()).or_default().lease_lock)
+    pub(super) fn lease_lock(&self, account: &BudgetAccount) -> Arc<tokio::sync::Mutex<()>> {
+        Arc::clone(&self.0.lock().entry(account.clone()).or_default().lease_lock)
     }
 
     /// Returns how many items this node holds under `budget` at the cluster time `now`.
     pub(super) fn remaining(&self, account: &BudgetAccount, budget: Budget, now: Time) -> u64 {
-        self.0.lock().by_account.get(account).map_or(0, |block| block.available(budget, now))
+        self.0.lock().get(account).map_or(0, |block| block.available(budget, now))
+    }
+
+    /// Finds a block with more than one of `shares` parts of its budget, and removes the excess. Returns the command
+    /// that gives it back, and the block's lease lock.
+    pub(super) fn take_excess(&self, shares: u64, now: Time) -> Option<(UsageCommand, OwnedMutexGuard<()>)> {
+        self.0.lock().iter_mut().find_map(|(account, block)| {
+            let (budget, end) = block.terms?;
+            let kept = budget.items.div_ceil(shares);
+            let excess = block.available(budget, now).checked_sub(kept).filter(|excess| *excess > 0)?;
+            let guard = Arc::clone(&block.lease_lock).try_lock_owned().ok()?;
+            block.remaining = kept;
+            Some((UsageCommand::ReturnBudget(account.clone(), end, excess), guard))
+        })
     }
 
     /// Adds leased items. Those of another budget or period are dropped.
     pub(super) fn add(&self, account: &BudgetAccount, terms: Terms, items: u64) {
         let mut blocks = self.0.lock();
-        let block = blocks.by_account.entry(account.clone()).or_default();
+        let block = blocks.entry(account.clone()).or_default();
         let kept = if block.terms == Some(terms) { block.remaining } else { 0 };
         (block.terms, block.remaining) = (Some(terms), kept.saturating_add(items));
     }
-}
 
-impl Blocks {
-    /// Drops the idle blocks of past periods whenever the map has doubled, so that its size follows the state's table.
-    fn prune(&mut self, now: Time) {
-        if self.by_account.len() >= self.kept.saturating_mul(2).max(PRUNE_THRESHOLD_MIN) {
-            let is_running = |block: &Block| block.terms.is_some_and(|(_, end)| now < end);
-            self.by_account.retain(|_, block| is_running(block) || Arc::strong_count(&block.lease_lock) > 1);
-            self.kept = self.by_account.len();
-        }
+    /// Drops the idle blocks of past periods, so that the number of blocks follows the state's table.
+    pub(super) fn prune(&self, now: Time) {
+        let is_running = |block: &Block| block.terms.is_some_and(|(_, end)| now < end);
+        self.0.lock().retain(|_, block| is_running(block) || Arc::strong_count(&block.lease_lock) > 1);
     }
 }
 
@@ -142,7 +140,7 @@ impl Drop for Reservation {
         }
         let mut blocks = self.blocks.0.lock();
         for (account, terms) in &self.accounts {
-            if let Some(block) = blocks.by_account.get_mut(account).filter(|block| block.terms == Some(*terms)) {
+            if let Some(block) = blocks.get_mut(account).filter(|block| block.terms == Some(*terms)) {
                 block.remaining = block.remaining.saturating_add(unspent);
             }
         }
@@ -194,14 +192,27 @@ mod tests {
     }
 
     #[test]
+    fn only_the_excess_of_a_running_period_is_given_back_and_only_once() {
+        let blocks = BudgetBlocks::default();
+        blocks.add(&account(1), (BUDGET, END), 80);
+        let take = |now| blocks.take_excess(10, now).map(|(command, _)| command);
+        let call = blocks.reserve(&[(account(1), BUDGET)], 70, NOW);
+        assert_eq!(take(NOW), None, "a running call keeps its items");
+        drop(call);
+        assert_eq!([END, NOW, NOW].map(take), [None, Some(UsageCommand::ReturnBudget(account(1), END, 70)), None]);
+        assert_eq!(blocks.remaining(&account(1), BUDGET, NOW), 10);
+    }
+
+    #[test]
     fn blocks_of_past_periods_are_dropped() {
         let blocks = BudgetBlocks::default();
         blocks.add(&account(0), (BUDGET, Time::NEVER), 1);
-        for number in 1..5_000 {
-            drop(blocks.lease_lock(&account(number), END));
-            blocks.add(&account(number), (BUDGET, END), 1);
-        }
-        assert!(blocks.0.lock().by_account.len() <= PRUNE_THRESHOLD_MIN);
+        blocks.add(&account(1), (BUDGET, END), 1);
+        drop(blocks.lease_lock(&account(2)));
+        let lease_lock = blocks.lease_lock(&account(3));
+        blocks.prune(END);
+        assert_eq!(blocks.0.lock().len(), 2);
+        assert!(Arc::ptr_eq(&lease_lock, &blocks.lease_lock(&account(3))), "a lease in progress keeps its lock");
         assert_eq!(blocks.remaining(&account(0), BUDGET, END), 1);
     }
 }

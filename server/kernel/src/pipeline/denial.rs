@@ -35,6 +35,10 @@ pub(crate) fn refusal(
     if action == Action::GetFinding {
         return denied(format!("the finding does not exist, or no role or policy allows you to read it; {ADVICE}"));
     }
+    // Another client's object looks like one that does not exist.
+    if let (Action::UseSharedKmipObject, Target::Key(_, key)) = (action, target) {
+        return Refusal::not_found(ResourceKind::Key, key);
+    }
     let bindings = state.active_bindings(principal, &request.groups, request.context.now);
     // Every authenticated caller knows that the cluster exists, so "not found" would hide nothing.
     let is_cluster_wide = matches!(target, Target::Cluster | Target::Named(_) | Target::IdentityProvider(_));
@@ -76,7 +80,7 @@ pub(crate) fn refusal(
             None => format!("permission denied: no role or policy allows you to call {name}; {ADVICE}"),
         });
     }
-    if matches!(front_end, FrontEnd::Vault | FrontEnd::Aws) && !is_visible {
+    if matches!(front_end, FrontEnd::Vault | FrontEnd::Aws | FrontEnd::Kmip) && !is_visible {
         return without_target();
     }
     if let Some(scope) = scope_to_report(action, target) {
@@ -120,6 +124,9 @@ fn scope_to_report(action: Action, target: &Target) -> Option<String> {
         A::CreateNamespace | A::EnrollOperator => Some("the cluster".to_owned()),
         A::CreateKey
         | A::ImportKey
+        | A::CreateKmipObject
+        | A::ImportKmipObject
+        | A::LocateKmipObjects
         | A::CreateAlias
         | A::CreateEntry
         | A::CreateCertificate

@@ -5,6 +5,7 @@
 //! every call.
 
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
 
 use audit::Text;
 use ca::{Bundle, Bundles, Serial};
@@ -24,6 +25,9 @@ pub struct PeerCertificates {
     key_credential: OnceLock<Text>,
     svid_credential: OnceLock<Text>,
     expired_svid: OnceLock<Option<VerifiedSvid>>,
+    leaf_hash: OnceLock<Option<[u8; 32]>>,
+    /// Whether the audit record of an allowed call has that hash.
+    pub(super) is_leaf_recorded: AtomicBool,
     /// The bearer credential that was last sent over the same connection.
     pub(super) bearer_cache: BearerCache,
 }
@@ -59,6 +63,11 @@ impl PeerCertificates {
     /// Returns the chain in DER form, for forwarding to another node.
     pub(crate) fn to_der(&self) -> Vec<Vec<u8>> {
         self.chain.iter().map(|certificate| certificate.to_vec()).collect()
+    }
+
+    /// Returns the SHA-256 of the leaf.
+    pub(super) fn leaf_hash(&self) -> Option<[u8; 32]> {
+        *self.leaf_hash.get_or_init(|| self.chain.first().map(|leaf| crypto::hash::sha256(leaf)))
     }
 
     /// Returns the name of the leaf's key in audit records. `spki` must be the hash of that key.

@@ -100,12 +100,15 @@ pub trait Query<F, Kind = Unary>: ApiRequest<Kind> + Send + Sized + 'static {
 
     /// Returns whether the query refers to something that this node has not applied yet, so that it should wait for a
     /// newer state.
-    fn needs_newer_state(&self, _state: &StateView) -> bool {
+    fn needs_newer_state(&self, _state: &StateView, _target: &Target) -> bool {
         false
     }
 
-    /// Returns the resource that the query acts on. `state` resolves names that appear only inside a ciphertext.
-    fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal>;
+    /// Returns the resource that the query acts on. `state` resolves names that appear only inside a ciphertext. The
+    /// default is the cluster, on which policies permit an action only if its `on` in `actions.toml` lists `Cluster`.
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
 
     /// Returns everything that the query needs permission for, starting with its action on `target`.
     fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
@@ -183,7 +186,7 @@ trait DynQuery<T>: Send {
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal>;
     fn cost(&self) -> Cost;
     fn budget_items(&self, state: &StateView, target: &Target) -> u64;
-    fn needs_newer_state(&self, state: &StateView) -> bool;
+    fn needs_newer_state(&self, state: &StateView, target: &Target) -> bool;
     fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal>;
     fn accesses(&self, state: &StateView, caller: &Caller, target: &Target) -> Vec<Access>;
     fn fallback_actions(&self) -> &'static [Action];
@@ -210,8 +213,8 @@ impl<F: 'static, K: 'static, Q: Query<F, K>, T: 'static> DynQuery<T> for TypedQu
         self.query.budget_items(state, target)
     }
 
-    fn needs_newer_state(&self, state: &StateView) -> bool {
-        self.query.needs_newer_state(state)
+    fn needs_newer_state(&self, state: &StateView, target: &Target) -> bool {
+        self.query.needs_newer_state(state, target)
     }
 
     fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
@@ -329,7 +332,7 @@ async fn execute_with_options<T>(
     // Wait only for authorized callers. Otherwise the delay would reveal what exists, and let any caller put load on
     // the leader.
     if authorization.is_ok()
-        && query.request.needs_newer_state(&state)
+        && target.as_ref().is_ok_and(|target| query.request.needs_newer_state(&state, target))
         && let Ok(newer) = unsealed.fresh_state().await
     {
         state = newer;

@@ -8,6 +8,7 @@ use types::{Action, NodeId, Reason, Refusal, ResourceKind};
 
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::areas::keys::activity;
 use crate::model::{AuditCommand, AuditLog, AuditSink, CloseCause, ClosedLog, LostRange, PruneCause, Reply};
 use crate::store::State;
 
@@ -17,6 +18,9 @@ pub(crate) fn describe(command: &AuditCommand) -> Description<'_> {
         AuditCommand::Prune { .. } => Action::PruneAuditLog,
         AuditCommand::Archived { .. } => Action::ReportArchived,
         AuditCommand::Delivered { .. } => Action::ReportDelivered,
+        AuditCommand::Unsynced { node, .. } => {
+            return Description::new(Action::ReportUnsynced, Target::node(*node), Actor::Node(*node), Impact::NONE);
+        }
         AuditCommand::Lost { node, .. } => {
             let target = Target::node(*node);
             return Description::new(Action::AcceptGap, target, Actor::Caller, Impact::NONE);
@@ -32,6 +36,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AuditCommand) -> Handl
         AuditCommand::Archived { log, start, end } => record_archived(ctx, *log, *start, *end),
         AuditCommand::Delivered { sink, cursors } => record_delivered(ctx, sink, cursors),
         AuditCommand::Lost { node, ranges } => record_lost(ctx, LogName::Node(*node), ranges),
+        AuditCommand::Unsynced { node, index } => record_unsynced(ctx, LogName::Node(*node), *index),
     }
 }
 
@@ -253,6 +258,20 @@ fn record_lost(ctx: &mut ApplyContext<'_>, log: LogName, ranges: &[LostRange]) -
     Ok(Reply::Done)
 }
 
+fn record_unsynced(ctx: &mut ApplyContext<'_>, log: LogName, index: u64) -> HandlerResult {
+    let mut row = ctx.state.audit_log(log);
+    if row.unsynced.insert(index, ctx.now).is_none() {
+        if row.unsynced.len() > AUDIT_LOST_RANGES_MAX {
+            row.unsynced.pop_first();
+        }
+        ctx.audit_text("log", &log.to_string());
+        ctx.audit_count("missing_before", index);
+        ctx.state.put_audit_log(log, row);
+        activity::mark_incomplete(ctx);
+    }
+    Ok(Reply::Done)
+}
+
 fn find_head(state: &State, log: LogName) -> Result<Head, Refusal> {
     state.audit_head(log).ok_or_else(|| Refusal::not_found(ResourceKind::AuditLog, &log))
 }
@@ -267,6 +286,7 @@ fn gaps(log: LogName, row: &AuditLog) -> Vec<Gap> {
         gap(archive_end, pruned, GapCause::Pruned),
     ];
     gaps.extend(row.lost.iter().map(|lost| gap(lost.before.size, lost.end, GapCause::Lost)));
+    gaps.extend(row.unsynced.keys().map(|index| gap(*index, *index, GapCause::Unsynced)));
     if let Some(ClosedLog { head, committed_size, cause, .. }) = row.closed {
         let missing = if cause == CloseCause::Restored { GapCause::NotRestored } else { GapCause::Lost };
         gaps.push(gap(head.size, committed_size, missing));
@@ -274,6 +294,7 @@ fn gaps(log: LogName, row: &AuditLog) -> Vec<Gap> {
             gaps.push(gap(committed_size, committed_size, GapCause::UnknownTail));
         }
     }
-    gaps.retain(|gap| gap.start < gap.end || gap.cause == GapCause::UnknownTail);
+    gaps.retain(|gap| gap.start < gap.end || matches!(gap.cause, GapCause::UnknownTail | GapCause::Unsynced));
+    gaps.sort_by_key(|gap| gap.start);
     gaps
 }

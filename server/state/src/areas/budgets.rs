@@ -1,6 +1,6 @@
 //! Budgets (`docs/spec/usage.md` §6): which ones apply to a call, and the leases that count against them.
 //!
-//! Nodes lease items in blocks and never return them, so the stored count is at least what the caller got.
+//! Nodes lease items in blocks and return only unused ones, so the stored count is at least what the caller got.
 
 use std::collections::BTreeSet;
 
@@ -182,6 +182,15 @@ pub(crate) fn lease(ctx: &mut ApplyContext<'_>, node: NodeId, lease: &BudgetLeas
     let leased = period.leased.saturating_add(items);
     ctx.state.put_budget_period(lease.account.clone(), BudgetPeriod { leased, ..period });
     Ok(Reply::Budget { items, end })
+}
+
+/// Takes back items that a node has leased and will not use, unless their period has been replaced.
+pub(crate) fn take_back(ctx: &mut ApplyContext<'_>, account: &BudgetAccount, end: Time, items: u64) -> HandlerResult {
+    let Some(row) = ctx.state.budget_period_table().get(account).filter(|row| row.end() == end).cloned() else {
+        return refuse(Reason::Conflict, "the budget's period has ended");
+    };
+    ctx.state.put_budget_period(account.clone(), BudgetPeriod { leased: row.leased.saturating_sub(items), ..row });
+    Ok(Reply::Done)
 }
 
 /// Removes the periods that have ended. One whose budget was given a longer period meanwhile is extended instead.

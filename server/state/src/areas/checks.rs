@@ -20,7 +20,8 @@ const ADDRESS_BYTES_MAX: usize = types::limits::DNS_NAME_BYTES_MAX + 6;
 const WRAPPED_BYTES_MAX: usize = 1_024;
 
 /// Maximum size of a key version's wrapped material, which must fit in locked memory.
-const MATERIAL_BYTES_MAX: usize = crypto::LockedBytes::BYTES_MAX + crypto::wrap::OVERHEAD_BYTES;
+const MATERIAL_BYTES_MAX: usize =
+    crypto::LockedBytes::BYTES_MAX + crypto::wrap::OVERHEAD_BYTES + kms::wrapping::KEY_SET_PREFIX_BYTES;
 
 /// Checks that `expires` is in the future, and at most `max_ttl` (plus slack) from now.
 pub(crate) fn deadline(what: &str, expires: Time, now: Time, max_ttl: Millis) -> Result<(), Refusal> {

@@ -99,5 +99,5 @@ pub(crate) fn refuse<T>(reason: Reason, message: impl Into<String>) -> Result<T,
 
 /// Formats a hash as lowercase hex, for audit records.
 pub(crate) fn hex(bytes: &[u8; 32]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    types::id::to_hex(bytes)
 }

@@ -35,6 +35,8 @@ types::named_enum! {
         SecretId = "secret_id",
         /// A fixed token of a login role.
         FixedToken = "fixed_token",
+        /// A KMIP client's certificate.
+        KmipCertificate = "kmip_certificate",
         /// The token of an identity provider's SCIM client.
         ScimToken = "scim_token",
         /// The active chain of a certificate issuer.
@@ -134,6 +136,7 @@ impl Expiry {
             }
             ExpiryKind::SecretId => (format!("a secret ID of `{name}`"), replace("login-role create-secret-id")),
             ExpiryKind::FixedToken => (format!("a fixed token of `{name}`"), replace("login-role create-token")),
+            ExpiryKind::KmipCertificate => (format!("a certificate of `{name}`"), replace("kmip enroll --out DIR")),
             ExpiryKind::ScimToken => {
                 (format!("a SCIM token of `{name}`"), replace("identity-provider create-scim-token"))
             }
@@ -170,7 +173,7 @@ impl ExpiryKind {
         match self {
             Self::Operator => Action::ListOperators,
             Self::Agent => Action::ListAgents,
-            Self::SecretId | Self::FixedToken | Self::ScimToken => Action::ListAccessTokens,
+            Self::SecretId | Self::FixedToken | Self::KmipCertificate | Self::ScimToken => Action::ListAccessTokens,
             Self::CertificateIssuer => Action::ListCertificateIssuers,
             Self::AttestorRoots => Action::ListAttestors,
             Self::IdentityProviderCa => Action::ListIdentityProviders,
@@ -243,6 +246,7 @@ impl State {
             let kind = match kind {
                 AccessTokenKind::Scim => ExpiryKind::ScimToken,
                 AccessTokenKind::SecretId => ExpiryKind::SecretId,
+                AccessTokenKind::Certificate => ExpiryKind::KmipCertificate,
                 _ => ExpiryKind::FixedToken,
             };
             let newest = rows.iter().map(|(_, row)| row.created).max().unwrap_or(Time::EPOCH);

@@ -38,9 +38,9 @@ mod values;
 use self::context::{ApplyContext, HandlerResult};
 use self::description::Description;
 use crate::model::{
-    AccessTokenCommand, AcmeCommand, ApprovalCommand, AuthorityCommand, CertificateCommand, ClusterCommand, Command,
-    CompromiseCommand, Durability, JoinTokenCommand, KeyCommand, NodeCommand, OperatorCommand, PeerUnsealCommand,
-    Proposal, Reply, RootKeyCommand, SubjectCommand, UsageCommand,
+    AccessTokenCommand, AcmeCommand, ApprovalCommand, AuditCommand, AuthorityCommand, CertificateCommand,
+    ClusterCommand, Command, CompromiseCommand, Durability, JoinTokenCommand, KeyCommand, NodeCommand, OperatorCommand,
+    PeerUnsealCommand, Proposal, Reply, RootKeyCommand, SubjectCommand, UsageCommand,
 };
 use types::{Action, NodeId, Reason, Refusal};
 
@@ -58,6 +58,7 @@ impl Command {
                 | AuthorityCommand::Abandon { node, .. },
             )
             | Self::Node(NodeCommand::ReportErasure { node, .. } | NodeCommand::Update { node, .. })
+            | Self::Audit(AuditCommand::Unsynced { node, .. })
             | Self::RootKey(RootKeyCommand::Confirm { node, .. })
             | Self::Usage(
                 UsageCommand::Lease { node, .. }
@@ -68,8 +69,8 @@ impl Command {
             // The node has the root key, so we trust its claim that it verified the operator's seal secret.
             Self::Operator(OperatorCommand::Recover { seal_proof, .. })
             | Self::Cluster(ClusterCommand::RecoverTime(seal_proof)) => seal_proof.node == proposer,
-            // Any node prunes the audit logs that it keeps when its own disk fills.
-            Self::Audit(_) => true,
+            // Any node prunes the audit logs that it keeps when its own disk fills, and returns items of budgets.
+            Self::Audit(_) | Self::Usage(UsageCommand::ReturnBudget(..)) => true,
             // The node has authorized the encryption that needs these keys. They replace no key or tombstone.
             Self::Subject(SubjectCommand::CreateOnFirstUse { .. }) => true,
             _ => false,

@@ -178,7 +178,10 @@ impl State {
             proposal.command,
             Command::Node(NodeCommand::Report(_))
                 | Command::Usage(
-                    UsageCommand::Count { .. } | UsageCommand::LeaseBudget { .. } | UsageCommand::PruneBudgets
+                    UsageCommand::Count { .. }
+                        | UsageCommand::LeaseBudget { .. }
+                        | UsageCommand::ReturnBudget(..)
+                        | UsageCommand::PruneBudgets
                 )
                 | Command::Posture(PostureCommand::Refresh { .. })
                 | Command::Protection(_)

@@ -108,6 +108,9 @@ pub enum TokenOrigin {
         /// How security events refer to that user and session.
         authentication: Box<Authentication>,
     },
+    /// None: the row is a client certificate of a login role, whose SHA-256 is the secret's hash. It is not a bearer
+    /// credential, and works only on the KMIP port.
+    Certificate,
 }
 
 /// What a token proves, and for how long.
@@ -179,6 +182,8 @@ types::named_enum! {
         SecretId = "secret-id",
         /// A long-lived token of a login role.
         FixedToken = "fixed-token",
+        /// A client certificate of a login role.
+        Certificate = "certificate",
     }
 }
 
@@ -237,10 +242,11 @@ impl AccessToken {
     }
 
     /// Returns the cluster time from which the row can be deleted, and no longer counts toward the limits. A revoked
-    /// imported secret ID stays until it would have expired, or for the longest lifetime if it was periodic, so that
+    /// certificate or imported secret ID stays until it would have expired, or for the longest lifetime if it was periodic, so that
     /// repeating the import does not undo its revocation.
     pub(crate) fn prune_time(&self) -> Time {
-        let is_imported = self.grant.origin == TokenOrigin::SecretId { is_imported: true };
+        let is_imported =
+            matches!(self.grant.origin, TokenOrigin::SecretId { is_imported: true } | TokenOrigin::Certificate);
         match self.revoked {
             None if self.is_kept_after_expiry() => Time::NEVER,
             Some(revoked) if !is_imported => revoked.max(self.created).after(ACCESS_TOKEN_RETENTION),
@@ -276,6 +282,7 @@ impl TokenGrant {
             TokenOrigin::SecretIdLogin(_) | TokenOrigin::JwtLogin { .. } => AccessTokenKind::RoleLogin,
             TokenOrigin::SecretId { .. } => AccessTokenKind::SecretId,
             TokenOrigin::FixedToken => AccessTokenKind::FixedToken,
+            TokenOrigin::Certificate => AccessTokenKind::Certificate,
         }
     }
 }
@@ -284,6 +291,6 @@ impl AccessTokenKind {
     /// Returns whether only an admin can replace such a token.
     #[must_use]
     pub const fn is_long_lived(self) -> bool {
-        matches!(self, Self::Scim | Self::SecretId | Self::FixedToken)
+        matches!(self, Self::Scim | Self::SecretId | Self::FixedToken | Self::Certificate)
     }
 }

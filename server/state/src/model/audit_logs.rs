@@ -7,8 +7,8 @@ use audit::{Frontier, Head, LogName};
 use serde::{Deserialize, Serialize};
 use types::{NodeId, Time};
 
-/// A step of audit log retention, archiving or delivery. Any node may propose one other than `Lost`, and repeating
-/// one has no effect.
+/// A step of audit log retention, archiving or delivery. Nodes propose all but `Lost`, and repeating one has no
+/// effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AuditCommand {
     /// Removes the oldest records of a log from all nodes.
@@ -43,6 +43,13 @@ pub enum AuditCommand {
         /// The ranges that the leader found on no node.
         ranges: Vec<LostRange>,
     },
+    /// Records that a node may have lost records that it had acknowledged but not synced.
+    Unsynced {
+        /// The node that wrote the log.
+        node: NodeId,
+        /// The size of the log when the node restarted.
+        index: u64,
+    },
 }
 
 types::named_enum! {
@@ -70,6 +77,9 @@ pub struct AuditLog {
     /// The ranges that an admin has accepted as lost, in order and apart from each other.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<LostRange>,
+    /// The latest indexes before which unsynced records may be missing, and when each was reported.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unsynced: BTreeMap<u64, Time>,
 }
 
 /// Committed records that no node has.
@@ -83,6 +93,12 @@ pub struct LostRange {
 }
 
 impl AuditLog {
+    /// Returns when the node last reported that unsynced records may be missing, at or after position `index`.
+    #[must_use]
+    pub fn last_unsynced(&self, index: u64) -> Option<Time> {
+        self.unsynced.range(index..).map(|(_, time)| *time).max()
+    }
+
     /// Returns the first index from `index` on that is not in a lost range.
     #[must_use]
     pub fn skip_lost(&self, index: u64) -> u64 {

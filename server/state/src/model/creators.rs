@@ -50,7 +50,7 @@ pub enum AccessItem {
     Namespace(NamespaceName),
     /// A login role.
     LoginRole(LoginRoleName),
-    /// A secret ID or fixed token of a login role.
+    /// A secret ID, fixed token or client certificate of a login role.
     LoginSecret(TokenId),
     /// The external authorities.
     ExternalAuthorities,
@@ -72,7 +72,9 @@ impl AccessItem {
     pub(crate) const fn of_token(id: TokenId, kind: AccessTokenKind) -> Option<Self> {
         match kind {
             AccessTokenKind::Scim => Some(Self::ScimToken(id)),
-            AccessTokenKind::SecretId | AccessTokenKind::FixedToken => Some(Self::LoginSecret(id)),
+            AccessTokenKind::SecretId | AccessTokenKind::FixedToken | AccessTokenKind::Certificate => {
+                Some(Self::LoginSecret(id))
+            }
             AccessTokenKind::Login | AccessTokenKind::Created | AccessTokenKind::RoleLogin => None,
         }
     }

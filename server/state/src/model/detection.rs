@@ -58,7 +58,7 @@ pub struct Authored<T> {
     pub revision: Revision,
 }
 
-/// The settings of detection and response.
+/// The settings of auditing, detection and response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SecuritySettings {
     /// The rules whose findings get a response. The others only report.
@@ -71,6 +71,9 @@ pub struct SecuritySettings {
     pub learning_period: Millis,
     /// The rules that do not run.
     pub disabled_rules: BTreeSet<RuleName>,
+    /// Whether reads and key operations are answered before their audit records are synced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deferred_audit_sync: bool,
 }
 
 impl Default for SecuritySettings {
@@ -81,6 +84,7 @@ impl Default for SecuritySettings {
             response_duration: Millis::from_hours(1),
             learning_period: LEARNING_PERIOD_DEFAULT,
             disabled_rules: BTreeSet::new(),
+            deferred_audit_sync: false,
         }
     }
 }

@@ -139,6 +139,15 @@ pub enum KeyCommand {
         /// Key name.
         name: KeyName,
     },
+    /// Changes the KMIP object that a key holds.
+    ChangeKmip {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// The change.
+        change: kms::kmip::KmipChange,
+    },
 }
 
 /// Records what one log entry destroyed and which nodes held that material, for the erasure receipt. This row is

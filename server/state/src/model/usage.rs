@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{KeyId, KeyName, NamespaceName, NodeId, Time};
 
-use super::BudgetLease;
+use super::{BudgetAccount, BudgetLease};
 
 /// A node's request for usage quota, or its report of key uses.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -43,6 +43,8 @@ pub enum UsageCommand {
     },
     /// Removes the counts of budget periods that have ended.
     PruneBudgets,
+    /// Gives back this many unused items of the period that ends at this time. It must never be retried.
+    ReturnBudget(BudgetAccount, Time, u64),
 }
 
 /// The position up to which key uses in a node's audit log are counted.

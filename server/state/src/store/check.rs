@@ -4,6 +4,7 @@
 use super::State;
 use super::row_sum::RowSum;
 use super::schema::PROGRESS;
+use super::snapshot::decode_any_row;
 
 impl State {
     /// Recomputes the hash and every index from the rows, and compares them with the stored ones.
@@ -19,10 +20,12 @@ impl State {
         }
         // Rebuild the state row by row, as the snapshot reader does.
         let mut rebuilt = Self::new();
-        self.encoded_rows().try_for_each(|row| rebuilt.read_row(&row)).map_err(|error| error.to_string())?;
+        for row in self.encoded_rows() {
+            decode_any_row(&row).map_err(|error| error.to_string())?(&mut rebuilt);
+        }
         match self.indexes.first_difference(&rebuilt.indexes) {
             Some(name) => Err(format!("index {name} does not match its table")),
-            None if rebuilt.hash() != self.hash() => {
+            None if rebuilt.hash() != self.hash() || rebuilt.recomputed_hash() != self.hash() => {
                 Err("the state hash changed after encoding and decoding all rows".to_owned())
             }
             None => Ok(()),

@@ -16,6 +16,7 @@ use types::{
 use super::codec::{DecodeError, decode_row};
 use super::indexes::Indexes;
 use super::rewind::Correction;
+use super::row_sum::RowSum;
 use super::table::{AnyTable, HotTable, Table};
 use crate::model::{AccessItem, BudgetAccount, BudgetPeriod, Creators, ExternalAuthorities, LoginRole, Mount};
 use crate::model::{
@@ -43,7 +44,7 @@ pub(super) const RETIRED: u8 = 24;
 /// - `indexed(put, remove, update)`, which also calls `indexes.update(&key, &row, is_present)` for each row that is
 ///   added or removed. Replacing a row does both.
 /// - `custom(function)`, for any other table. Its writers are in `write.rs`. The snapshot reader passes each key and
-///   row to the function.
+///   row to the function, which must store both unchanged.
 macro_rules! tables {
     ($(
         $(#[$doc:meta])*
@@ -71,17 +72,24 @@ macro_rules! tables {
                 [$(self.$table.as_any()),*]
             }
 
-            /// Returns the function that decodes and inserts a row of the table with the given number.
-            pub(super) fn row_reader(number: u8) -> Option<RowReader> {
-                let reader: RowReader = match number {
-                    PROGRESS => |state, bytes| decode_row(bytes).map(|((), row)| state.progress = row),
-                    $($number => |state, bytes| {
-                        let put: fn(&mut Self, $key, $row) = tables!(@put $kind $writers);
-                        decode_row(bytes).map(|(key, row)| put(state, key, row))
+            /// Returns the function that decodes a row of the table with the given number.
+            pub(super) fn row_decoder(number: u8) -> Option<RowDecoder> {
+                let decoder: RowDecoder = match number {
+                    PROGRESS => |bytes, _| {
+                        let ((), row) = decode_row(bytes)?;
+                        Ok(Box::new(|state: &mut Self| state.progress = row))
+                    },
+                    $($number => |bytes, hash| {
+                        let (key, row) = decode_row(bytes)?;
+                        Ok(Box::new(move |state: &mut Self| {
+                            let put: fn(&mut Self, $key, $row) = tables!(@put $kind $writers);
+                            state.$table.add_next_row_hash(&hash);
+                            put(state, key, row);
+                        }))
                     },)*
                     _ => return None,
                 };
-                Some(reader)
+                Some(decoder)
             }
 
             /// Corrects the times in every table, and returns the number of rows that changed.
@@ -148,7 +156,11 @@ macro_rules! tables {
     (@writers $table:ident, $key:ty, $row:ty, custom($put:expr)) => {};
 }
 
-type RowReader = fn(&mut State, &[u8]) -> Result<(), DecodeError>;
+/// Decodes a key and a row, given the hash of the whole encoded row.
+type RowDecoder = fn(&[u8], RowSum) -> Result<DecodedRow, DecodeError>;
+
+/// Inserts a decoded row.
+pub(super) type DecodedRow = Box<dyn FnOnce(&mut State) + Send>;
 
 // The numbers are stored in snapshots and are never reused.
 tables! {
@@ -167,7 +179,8 @@ tables! {
     12 version_table: HotTable<VersionKey, kms::KeyVersion>, custom(State::put_version);
     13 entry_table: HotTable<(NamespaceName, EntryName), ca::Entry>,
         custom(|state, (namespace, name), row| state.put_entry(namespace, name, row));
-    14 authority_table: HotTable<SpkiHash, ca::Authority>, custom(|state, _, row| state.put_authority(row));
+    14 authority_table: HotTable<SpkiHash, ca::Authority>,
+        custom(|state, key, row| drop(state.authority_table.put(key, row)));
     /// The results of recent requests, for their retries.
     15 idempotency_table: HotTable<(RequestId, Principal), IdempotencyRecord>,
         indexed(put_idempotency_record, remove_idempotency_record, set_idempotency_record);

@@ -1,7 +1,8 @@
 //! Serializes the state row by row, in the format of `docs/spec/state.md` §7. Besides the state itself, the writer
-//! buffers only one chunk, and the reader at most the rows of the key table. The caller handles encryption, files and
-//! chunk checksums. The hash over all rows is verified here.
+//! and the reader buffer only a few chunks. The caller handles encryption, files and chunk checksums. The hash over all
+//! rows is verified here.
 
+use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::mpsc;
 use std::thread;
@@ -9,7 +10,7 @@ use std::thread;
 use super::State;
 use super::codec::{DecodeError, encode_row};
 use super::row_sum::RowSum;
-use super::schema::{PROGRESS, RETIRED};
+use super::schema::{DecodedRow, PROGRESS, RETIRED};
 use super::table::AnyTable;
 
 /// Prefix of every snapshot. The last byte is the format version.
@@ -23,6 +24,12 @@ const ROW_BYTES_MAX: u32 = 1 << 20;
 
 /// Approximate size of the buffers in which rows are passed on.
 const BUFFER_BYTES: usize = 64 * 1_024;
+
+/// Number of buffers that are being decoded while the rows of an earlier one are inserted.
+const BUFFERS_AHEAD: usize = 16;
+
+/// The ends of a thread that decodes batches of rows, in order.
+type Decoder = (mpsc::Sender<Vec<Vec<u8>>>, mpsc::Receiver<Result<Vec<DecodedRow>, RowError>>);
 
 /// An error while reading a snapshot.
 #[derive(Debug, thiserror::Error)]
@@ -95,16 +102,8 @@ pub fn read_snapshot(reader: &mut dyn Read) -> Result<State, SnapshotError> {
         return Err(SnapshotError::Magic);
     }
     let mut sum = RowSum::default();
-    let (state, rows) = thread::scope(|scope| {
-        let (key_sender, buffers) = mpsc::channel();
-        let key_state =
-            thread::Builder::new().name("snapshot-keys".to_owned()).spawn_scoped(scope, || read_key_rows(buffers))?;
-        let result = read_rows(reader, key_sender, &mut sum);
-        let key_state = key_state.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        let (mut state, rows) = result?;
-        state.take_keys(key_state?);
-        Ok::<_, SnapshotError>((state, rows))
-    })?;
+    let (state, rows) =
+        thread::scope(|scope| read_rows(reader, &[spawn_decoder(scope)?, spawn_decoder(scope)?], &mut sum))?;
     let expected_rows = u64::from_be_bytes(read_array(reader)?);
     let hash: [u8; 32] = read_array(reader)?;
     sum.merge(&state.sum_except(&[], &state.progress));
@@ -125,72 +124,67 @@ impl State {
         let progress = encode_row(PROGRESS, &(), &self.progress);
         earlier.into_iter().flat_map(encode_table).chain([progress]).chain(later.into_iter().flat_map(encode_table))
     }
+}
 
-    /// Decodes and inserts one of the rows from [`State::encoded_rows`].
-    pub(super) fn read_row(&mut self, bytes: &[u8]) -> Result<(), RowError> {
-        let (&table, bytes) = bytes.split_first().ok_or(RowError::Empty)?;
-        let read = Self::row_reader(table).ok_or(RowError::UnknownTable(table))?;
-        read(self, bytes).map_err(|error| RowError::Malformed(table, error))
-    }
+/// Decodes and hashes one of the rows from [`State::encoded_rows`].
+pub(super) fn decode_any_row(row: &[u8]) -> Result<DecodedRow, RowError> {
+    let (&table, bytes) = row.split_first().ok_or(RowError::Empty)?;
+    let decode = State::row_decoder(table).ok_or(RowError::UnknownTable(table))?;
+    decode(bytes, RowSum::from_row(row)).map_err(|error| RowError::Malformed(table, error))
 }
 
 fn encode_table(table: &dyn AnyTable) -> impl Iterator<Item = Vec<u8>> {
     table.rows().map(|(key, row)| encode_row(table.number(), key, row))
 }
 
-/// Reads all rows, and returns the state and the row count. Key rows are sent to a second thread. That splits the work
-/// about evenly, because key rows are short but are inserted into three trees. Rows of the retired table are only added
-/// to `skipped`.
-fn read_rows(
-    reader: &mut dyn Read,
-    key_sender: mpsc::Sender<Vec<u8>>,
-    skipped: &mut RowSum,
-) -> Result<(State, u64), SnapshotError> {
-    let mut state = State::new();
-    let (mut rows, mut row, mut buffer) = (0_u64, Vec::new(), Vec::with_capacity(BUFFER_BYTES * 2));
-    loop {
-        let length = u32::from_be_bytes(read_array(reader)?);
-        if length == END {
+/// Reads all rows, and returns the state and the row count. The decoders take turns, and this thread inserts the rows
+/// in their original order. Rows of the retired table are only added to `skipped`.
+fn read_rows(reader: &mut dyn Read, decoders: &[Decoder], skipped: &mut RowSum) -> Result<(State, u64), SnapshotError> {
+    let (mut state, mut rows, mut pending) = (State::new(), 0_u64, VecDeque::new());
+    for (batches, results) in decoders.iter().cycle() {
+        let (mut batch, is_last) = read_batch(reader)?;
+        rows = rows.saturating_add(batch.len() as u64);
+        for row in batch.extract_if(.., |row| row.first() == Some(&RETIRED)) {
+            skipped.merge(&RowSum::from_row(&row));
+        }
+        // A decoder stops early only if it panics. Receiving its result then fails.
+        let _ = batches.send(batch);
+        pending.push_back(results);
+        for results in pending.drain(..pending.len().saturating_sub(if is_last { 0 } else { BUFFERS_AHEAD })) {
+            results.recv().map_err(io::Error::other)??.into_iter().for_each(|insert| insert(&mut state));
+        }
+        if is_last {
             break;
         }
-        if length > ROW_BYTES_MAX {
-            return Err(SnapshotError::RowTooLong(length));
-        }
-        row.resize(usize::try_from(length).unwrap_or(0), 0);
-        reader.read_exact(&mut row)?;
-        rows = rows.saturating_add(1);
-        if row.first() == Some(&RETIRED) {
-            skipped.merge(&RowSum::from_row(&row));
-            continue;
-        }
-        if row.first() != Some(&state.key_table.number()) {
-            state.read_row(&row)?;
-            continue;
-        }
-        buffer.extend_from_slice(&length.to_be_bytes());
-        buffer.extend_from_slice(&row);
-        if buffer.len() >= BUFFER_BYTES {
-            // If the send fails, the other thread has hit an invalid row and reports that error itself.
-            let _ = key_sender.send(std::mem::replace(&mut buffer, Vec::with_capacity(BUFFER_BYTES * 2)));
-        }
     }
-    let _ = key_sender.send(buffer);
     Ok((state, rows))
 }
 
-/// Decodes the key rows that [`read_rows`] sends.
-fn read_key_rows(buffers: mpsc::Receiver<Vec<u8>>) -> Result<State, RowError> {
-    let mut state = State::new();
-    for buffer in buffers {
-        let mut rest = buffer.as_slice();
-        while let Some((length, rows)) = rest.split_first_chunk() {
-            let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-            let (row, rows) = rows.split_at_checked(length).unwrap_or((rows, &[]));
-            state.read_row(row)?;
-            rest = rows;
-        }
+/// Reads about one buffer of rows. Also returns whether they are the last.
+fn read_batch(reader: &mut dyn Read) -> Result<(Vec<Vec<u8>>, bool), SnapshotError> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    while bytes < BUFFER_BYTES {
+        let mut row = match u32::from_be_bytes(read_array(reader)?) {
+            END => return Ok((batch, true)),
+            length if length > ROW_BYTES_MAX => return Err(SnapshotError::RowTooLong(length)),
+            length => vec![0; length as usize],
+        };
+        reader.read_exact(&mut row)?;
+        bytes += row.len();
+        batch.push(row);
     }
-    Ok(state)
+    Ok((batch, false))
+}
+
+/// Starts a thread that runs until the result is dropped.
+fn spawn_decoder<'scope>(scope: &'scope thread::Scope<'scope, '_>) -> io::Result<Decoder> {
+    let ((batches, inputs), (outputs, results)) = (mpsc::channel::<Vec<Vec<u8>>>(), mpsc::channel());
+    thread::Builder::new().name("snapshot-rows".to_owned()).spawn_scoped(scope, move || {
+        for batch in inputs {
+            let _ = outputs.send(batch.iter().map(|row| decode_any_row(row)).collect());
+        }
+    })?;
+    Ok((batches, results))
 }
 
 fn read_array<const N: usize>(reader: &mut dyn Read) -> io::Result<[u8; N]> {
@@ -205,10 +199,10 @@ mod tests {
 
     #[test]
     fn only_declared_table_numbers_are_read() {
-        let mut state = State::new();
+        let state = State::new();
         let last = state.tables().last().expect("has tables").number();
         for number in 0..=u8::MAX {
-            let error = state.read_row(&[number]).expect_err("the row has no contents");
+            let error = decode_any_row(&[number]).map(drop).expect_err("the row has no contents");
             let is_declared = (1..=last).contains(&number) && number != RETIRED;
             assert_eq!(error == RowError::UnknownTable(number), !is_declared, "{error}");
         }

@@ -32,7 +32,8 @@ pub(crate) type HotTable<K, V> = Table<K, V, K>;
 
 impl<K: 'static, V: Row, S: StoredKey<K>> Table<K, V, S> {
     pub(super) fn new(number: u8) -> Self {
-        Self { rows: Rows { number, map: OrdMap::new(), sum: RowSum::default() }, types: PhantomData }
+        let rows = Rows { number, map: OrdMap::new(), sum: RowSum::default(), is_next_row_hashed: false };
+        Self { rows, types: PhantomData }
     }
 
     pub(super) const fn number(&self) -> u8 {
@@ -58,6 +59,13 @@ impl<K: 'static, V: Row, S: StoredKey<K>> Table<K, V, S> {
 
     pub(crate) fn contains(&self, key: &K) -> bool {
         self.rows.map.contains_key(S::lookup(key))
+    }
+
+    /// Adds the hash of the row that is put next, so that it is not encoded again. The caller must have checked that the
+    /// row encodes to the hashed bytes.
+    pub(super) fn add_next_row_hash(&mut self, hash: &RowSum) {
+        self.rows.sum.merge(hash);
+        self.rows.is_next_row_hashed = true;
     }
 
     /// Inserts or replaces a row, and returns the previous one.
@@ -140,11 +148,15 @@ struct Rows<S> {
     number: u8,
     map: OrdMap<S, AnyRow>,
     sum: RowSum,
+    /// See [`Table::add_next_row_hash`].
+    is_next_row_hashed: bool,
 }
 
 impl<S: Ord + Clone + Encode> Rows<S> {
     fn put(&mut self, key: S, row: AnyRow) -> Option<AnyRow> {
-        self.sum.add(self.number, &key, &*row.0);
+        if !std::mem::take(&mut self.is_next_row_hashed) {
+            self.sum.add(self.number, &key, &*row.0);
+        }
         let old = self.map.insert(key.clone(), row)?;
         self.sum.subtract(self.number, &key, &*old.0);
         Some(old)

@@ -85,15 +85,13 @@ impl State {
     }
 
     pub(crate) fn put_key(&mut self, namespace: NamespaceName, name: KeyName, row: kms::Key) {
-        let row_key = (namespace, name);
-        let old = self.key_table.get(&row_key);
+        let row = Arc::new(row);
+        let old = self.key_table.put_shared((namespace.clone(), name.clone()), Arc::clone(&row));
+        self.indexes.update_key((&namespace, &name), old.as_deref(), &row);
         let may_become_due = |key: &kms::Key| key.usage.is_counted() || key.exposed_through > 0;
-        let affects_usage_index = may_become_due(&row) || old.is_some_and(may_become_due);
-        self.indexes.update_key((&row_key.0, &row_key.1), old, &row);
-        if affects_usage_index {
-            self.indexes.set_usage((&row_key.0, &row_key.1), &row, self.usage_table.get(&(row.id, row.primary)));
+        if may_become_due(&row) || old.as_deref().is_some_and(may_become_due) {
+            self.indexes.set_usage((&namespace, &name), &row, self.usage_table.get(&(row.id, row.primary)));
         }
-        self.key_table.put(row_key, row);
     }
 
     /// Removes a key's tombstone, after all its versions were removed.
@@ -112,8 +110,7 @@ impl State {
         self.indexes.destroyed_keys.remove(&(at.now, id));
     }
 
-    /// Stores the usage quota granted for a key version. While a snapshot is being read, the key's own row may be added
-    /// later ([`State::take_keys`]).
+    /// Stores the usage quota granted for a key version.
     pub(crate) fn put_usage(&mut self, version: VersionKey, row: kms::VersionUsage) {
         self.usage_table.put(version, row);
         self.index_usage(version);
@@ -125,24 +122,6 @@ impl State {
         if let Some(((namespace, name), key)) = row_key.as_ref().zip(key) {
             self.indexes.set_usage((namespace, name), key, self.usage_table.get(&(id, number)));
         }
-    }
-
-    /// Replaces this state's keys and key indexes with those of `other`, which must contain only keys.
-    pub(crate) fn take_keys(&mut self, other: Self) {
-        self.key_table = other.key_table;
-        self.indexes.key_ids = other.indexes.key_ids;
-        self.indexes.vault_names = other.indexes.vault_names;
-        self.indexes.rotations = other.indexes.rotations;
-        self.indexes.key_destructions = other.indexes.key_destructions;
-        self.indexes.destroyed_keys = other.indexes.destroyed_keys;
-        self.indexes.key_counts = other.indexes.key_counts;
-        self.indexes.key_memory = other.indexes.key_memory;
-        self.indexes.usage_rotations = other.indexes.usage_rotations;
-        self.indexes.usage_levels = other.indexes.usage_levels;
-        self.indexes.budgets.keys = other.indexes.budgets.keys;
-        self.indexes.recount_versions();
-        let leased_versions: Vec<VersionKey> = self.usage_table.iter().map(|(version, _)| *version).collect();
-        leased_versions.into_iter().for_each(|version| self.index_usage(version));
     }
 
     pub(crate) fn put_version(&mut self, key: VersionKey, row: kms::KeyVersion) {

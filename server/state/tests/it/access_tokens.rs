@@ -13,6 +13,7 @@ use types::{
 };
 
 use crate::common::{Cluster, INIT_TIME, entry_body, proposal};
+use crate::responses::{RULES, alert_about, configure, undo};
 use crate::time::publish_authority;
 use crate::trust::{revocation_command, svid_serial};
 
@@ -205,7 +206,8 @@ fn workload_token_ends_with_its_svid() {
     let (namespace, entry) = (NamespaceName::default_namespace(), EntryName::parse("api").expect("valid name"));
     let body = entry_body("/ns/default/api", ca::Parent::AnyAgent);
     base.execute(EntryCommand::Create { namespace: namespace.clone(), name: entry.clone(), body }).expect("registers");
-    let origin = TokenOrigin::Svid { serial: Some(svid_serial(&base, 1)), authority };
+    let serial = svid_serial(&base, 1);
+    let origin = TokenOrigin::Svid { serial: Some(serial), authority };
     assert_eq!(create(&mut base, API, 1, origin.clone()), Ok(()));
 
     let (name, waiting_period) = (NamespaceName::default_namespace(), Some(Millis::from_days(30)));
@@ -223,5 +225,13 @@ fn workload_token_ends_with_its_svid() {
         cluster.execute(command.clone()).expect("applies");
         assert_eq!(rejection(&cluster, 1, INIT_TIME), expected, "{command:?}");
         assert_eq!(create(&mut cluster, API, 2, origin.clone()).is_ok(), expected.is_none(), "{command:?}");
+    }
+
+    configure(&mut base, RULES, 10);
+    for kind in ["svid", "jwt-svid"] {
+        let response = alert_about(&mut base, API, &format!("{kind}:{}", serial.to_hex()), "revoke");
+        assert_eq!(rejection(&base, 1, INIT_TIME), Some("revoked"), "a response has revoked the {kind}");
+        undo(&mut base, response).expect("undone");
+        assert_eq!(rejection(&base, 1, INIT_TIME), None);
     }
 }

@@ -1,13 +1,13 @@
 //! Tests of pruning, archiving and delivering audit logs, and of closing the logs of removed nodes.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use audit::GapCause::{Archived, Lost, NotRestored, Pruned, UnknownTail};
+use audit::GapCause::{Archived, Lost, NotRestored, Pruned, UnknownTail, Unsynced};
 use audit::{Frontier, GapCause, Head, LogName};
 use state::{
     AuditCommand, ClusterCommand, Command, NewGeneration, NodeCommand, NodeReport, Outcome, PruneCause, UsageCommand,
     read_snapshot,
 };
-use types::limits::{AUDIT_SINK_IDLE_MAX, AUDIT_SINKS_MAX};
+use types::limits::{AUDIT_LOST_RANGES_MAX, AUDIT_SINK_IDLE_MAX, AUDIT_SINKS_MAX};
 use types::{Generation, Millis, NodeId, Principal, Reason, SpkiHash};
 
 use crate::common::{Cluster, INIT_TIME, new_generation, node_report, proposal, snapshot_bytes};
@@ -237,6 +237,28 @@ fn audit_rows_and_commands_survive_encoding() {
         Command::Audit(AuditCommand::Delivered { sink: "siem".to_owned(), cursors: loaded.sink_cursors("siem") });
     assert_eq!(loaded.sink_cursors("siem").get(&LOG), Some(&6));
     assert_eq!(state::codec::decode::<Command>(&state::codec::encode(&command)), Ok(command));
+}
+
+#[test]
+fn node_reports_that_unsynced_records_may_be_missing() {
+    let mut cluster = cluster();
+    let unsynced = |index| AuditCommand::Unsynced { node: TWO, index };
+    assert!(propose(&mut cluster, NodeId(1), unsynced(12)).reply.is_err(), "only the log's node reports");
+    let may_propose = |node| Command::from(unsynced(12)).check_proposable_by(node).is_ok();
+    assert!(may_propose(TWO) && !may_propose(NodeId(1)));
+    let complete_since = cluster.state.uses_complete_since();
+    assert!(leaf(propose(&mut cluster, TWO, unsynced(12))).contains(r#""missing_before":{"count":12}"#));
+    assert!(cluster.state.uses_complete_since() > complete_since, "the lost records may have been uses of a key");
+    let repeated = propose(&mut cluster, TWO, unsynced(12));
+    assert!(repeated.reply.is_ok() && repeated.record.is_none(), "{repeated:?}");
+    assert_eq!(gaps(&cluster, LOG), [(12, 12, Unsynced)]);
+    let row = cluster.state.audit_log(LOG);
+    assert_eq!((row.last_unsynced(12), row.last_unsynced(13)), (Some(cluster.state.time()), None));
+    for index in (13..).take(AUDIT_LOST_RANGES_MAX) {
+        propose(&mut cluster, TWO, unsynced(index)).reply.expect("reports");
+    }
+    let kept = gaps(&cluster, LOG);
+    assert_eq!((kept.len(), kept.first()), (AUDIT_LOST_RANGES_MAX, Some(&(13, 13, Unsynced))));
 }
 
 #[test]

@@ -90,6 +90,21 @@ fn each_caller_leases_its_budget_once_in_a_period() {
 }
 
 #[test]
+fn returned_items_count_only_in_their_period() {
+    let mut cluster = cluster_with_key("100/1m");
+    let end = cluster.state.time().after(Millis::from_secs(60));
+    let account = BudgetAccount { source: BudgetSource::Key(ID), caller: principal(API) };
+    let give_back = UsageCommand::ReturnBudget(account, end, 70);
+    assert_eq!(lease(&mut cluster, API, 90), Ok(90));
+    as_node(&mut cluster, give_back.clone()).expect("returns");
+    assert_eq!(drain(&mut cluster, API), 80);
+    advance(&mut cluster, 100);
+    assert_eq!(lease(&mut cluster, API, 90), Ok(90));
+    assert_eq!(as_node(&mut cluster, give_back), Err(Reason::Conflict));
+    assert_eq!(drain(&mut cluster, API), 10);
+}
+
+#[test]
 fn changing_a_budget_keeps_the_count() {
     let mut cluster = cluster_with_key("100/1m");
     assert_eq!(lease(&mut cluster, API, 60), Ok(60));

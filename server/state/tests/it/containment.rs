@@ -18,6 +18,7 @@ use crate::responses::{
     API, HOUR, NODES, alert, alert_about, as_leader, enforcing, enroll_bob, principal, reconcile, report, undo,
 };
 use crate::signals::{at, rejection};
+use crate::trust::svid_serial;
 
 fn api() -> SpiffeId {
     SpiffeId::parse(API).expect("valid SPIFFE ID")
@@ -51,14 +52,29 @@ fn quarantine_lasts_until_the_last_response_ends() {
     undo(&mut cluster, first).expect("undone");
     assert_eq!((cluster.state.svid_rejection(&api(), None), cluster.state.contained_count()), (Some("revoked"), 1));
     assert!(cluster.state.is_quarantined(&api()));
-    assert_eq!(cluster.state.response_quarantines_for_agent(&agent("a")).len(), 1);
-    assert!(cluster.state.response_quarantines_for_agent(&agent("unknown")).is_empty());
+    assert_eq!(cluster.state.response_revocations_for_agent(&agent("a")).len(), 1);
+    assert!(cluster.state.response_revocations_for_agent(&agent("unknown")).is_empty());
     assert_eq!(cluster.state.check(), Ok(()), "the index can be rebuilt from a snapshot");
 
     let during = cluster.state.delivery_snapshot(&agent("a"));
     reconcile(&mut cluster, HOUR);
     assert_eq!((cluster.state.svid_rejection(&api(), None), cluster.state.is_quarantined(&api())), (None, false));
     assert!(cluster.state.trust_changed_since(&during), "agents must serve the SVID again");
+}
+
+#[test]
+fn agents_replace_an_svid_that_a_response_has_revoked() {
+    for kind in ["svid", "jwt-svid"] {
+        let mut cluster = enforcing();
+        let (before, serial) = (cluster.state.delivery_snapshot(&agent("a")), svid_serial(&cluster, 1));
+        let revoked = |cluster: &Cluster| cluster.state.response_revocations_for_agent(&agent("a"));
+        let id = alert_about(&mut cluster, API, &format!("{kind}:{}", serial.to_hex()), "revoke");
+        assert!(cluster.state.trust_changed_since(&before), "{kind}");
+        reconcile(&mut cluster, HOUR);
+        assert_eq!(revoked(&cluster), [(NamespaceName::default_namespace(), RevocationTarget::Serial(serial))].into());
+        undo(&mut cluster, id).expect("undone");
+        assert!(revoked(&cluster).is_empty(), "{kind}");
+    }
 }
 
 #[test]

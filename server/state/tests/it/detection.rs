@@ -89,6 +89,7 @@ fn only_weakening_changes_are_marked() {
         (settings(|settings| settings.disabled_rules = [rule("probing")].into()), Some("disabled_rules")),
         (settings(|settings| settings.learning_period = Millis::from_days(30)), Some("learning_period")),
         (settings(|settings| settings.response_duration = Millis::from_secs(10)), Some("response_duration")),
+        (settings(|settings| settings.deferred_audit_sync = true), Some("deferred_audit_sync")),
         (settings(|_| ()), None),
         (window("a", WindowKind::Maintenance, INIT_TIME, Millis::from_hours(1)), Some("own_alerts")),
         (window("b", WindowKind::Drill, INIT_TIME, Millis::from_hours(1)), Some("own_alerts")),

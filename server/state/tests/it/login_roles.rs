@@ -224,6 +224,30 @@ fn revoked_secret_id_ends_its_logins_and_cannot_be_imported_again() {
 }
 
 #[test]
+fn certificate_lasts_for_years_until_it_is_revoked_and_cannot_be_enrolled_again() {
+    let mut cluster = populated();
+    let (holder, years) = (workload(&cluster), |years: u64| years * 365 * 86_400);
+    let token = |seconds| grant(holder.clone(), TokenOrigin::Certificate, seconds);
+    let enroll = |seconds| AccessTokenCommand::Create { id: id(9), token: token(seconds) };
+    let (ttl, max_expires) = (Millis::from_secs(60), Time::NEVER);
+    let renewable = AccessTokenCommand::CreateRenewable { id: id(9), token: token(60), ttl, max_expires };
+    assert!(cluster.execute(enroll(years(11))).is_err() && cluster.execute(renewable).is_err());
+    cluster.execute(enroll(years(10))).expect("enrolls");
+    for (action, expected) in [(RevocationAction::Quarantine, false), (RevocationAction::ReleaseQuarantine, true)] {
+        cluster.execute(revocation_command(&holder.to_string(), action)).expect("applies");
+        assert_eq!(works(&cluster.state, 9), expected);
+    }
+    let lapsed = cluster.state.expiries(at(years(10))).into_iter().filter(|item| item.is_due(at(years(10))));
+    assert_eq!(lapsed.filter(|item| item.kind == ExpiryKind::KmipCertificate).count(), 1);
+
+    revoke(&mut cluster, 9);
+    assert!(!works(&cluster.state, 9));
+    jump_to(&mut cluster, at(60).after(ACCESS_TOKEN_RETENTION));
+    cluster.execute(secret(&cluster, 10, TokenOrigin::FixedToken)).expect("prunes the old rows");
+    assert_eq!(refusal_reason(cluster.execute(enroll(years(10)))), Some(Reason::AlreadyExists));
+}
+
+#[test]
 fn quarantine_suspends_every_credential_of_a_login_role() {
     let mut cluster = populated();
     let spiffe_id = workload(&cluster).to_string();

@@ -22,6 +22,7 @@ mod entries;
 mod external_authorities;
 mod findings;
 mod joining;
+mod kmip;
 mod login_roles;
 mod machine;
 mod membership;

@@ -63,6 +63,34 @@ fn snapshot_round_trip_preserves_state() {
     }
 }
 
+/// The reader decodes its buffers on several threads, and has only some of them in flight.
+#[test]
+fn large_snapshot_is_read_completely_and_checked() {
+    let mut cluster = Cluster::initialized();
+    for n in 0..300_u128 {
+        let settings = kms::KeySettings { description: "\u{1f511}".repeat(1_024), ..kms::KeySettings::default() };
+        let command = Command::Key(KeyCommand::Create {
+            namespace: NamespaceName::default_namespace(),
+            name: KeyName::parse(&format!("key-{n}")).expect("valid name"),
+            id: KeyId(n.to_be_bytes()),
+            algorithm: kms::Algorithm::Aes256Gcm,
+            settings,
+            material: kms::WrappedMaterial::symmetric(vec![9; 81]),
+        });
+        cluster.execute(command).expect("create key");
+    }
+    let bytes = snapshot_bytes(&cluster.state);
+    assert!(bytes.len() > 20 * 64 * 1_024, "{} bytes", bytes.len());
+    let loaded = read_snapshot(&mut bytes.as_slice()).expect("reads");
+    assert_eq!(snapshot_bytes(&loaded), bytes);
+    loaded.check().expect("consistent");
+    for offset in [20, bytes.len() / 2, bytes.len() - 60] {
+        let mut corrupted = bytes.clone();
+        corrupted[offset] ^= 1;
+        assert!(read_snapshot(&mut corrupted.as_slice()).is_err(), "flipped bit at offset {offset} was not detected");
+    }
+}
+
 #[test]
 fn bit_flips_and_truncation_are_detected() {
     let bytes = snapshot_bytes(&sample_state());

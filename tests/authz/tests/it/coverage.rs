@@ -12,7 +12,7 @@ use types::Action;
 use types::action::ActionKind;
 
 /// The exceptions are called by agents and joining nodes for themselves, by identity providers, by the console, or by
-/// the Vault-compatible API for its clients.
+/// the Vault-compatible API and the KMIP port for their clients.
 #[test]
 fn every_mutation_has_a_cli_command() {
     let is_mutation = |name: &str| Action::parse(name).is_some_and(|action| action.kind() == ActionKind::Mutate);
@@ -27,6 +27,9 @@ fn every_mutation_has_a_cli_command() {
         AgentService.Attest
         AgentService.RedeemToken
         ClusterService.RedeemNodeToken
+        KmipService.CreateKmipObject
+        KmipService.DestroyKmipObject
+        KmipService.UpdateKmipObject
         LoginRoleService.LoginWithRole
         MeshService.ReportPosture
         ScimService.DeleteScimGroup

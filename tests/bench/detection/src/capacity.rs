@@ -3,16 +3,14 @@
 use std::time::{Duration, Instant};
 
 use detect::{Config, Detector, Event};
-use serde_json::{Value, json};
 use types::{Action, Time};
 
 use crate::random::{Random, mix};
 use crate::records::{Caller, Flow, HOUR, MONDAY, Record, SECOND, TRUST_DOMAIN, Workload, host_address};
-use crate::verdict;
+use crate::{MIB, certificates, memory_mib, verdict};
 
 const EVENTS_PER_SECOND_TARGET: u64 = 10_000;
 const MEMORY_MIB_TARGET: f64 = 256.0;
-const MIB: f64 = 1_048_576.0;
 /// The number of services that each identity calls.
 const EDGES: usize = 3;
 const IDENTITIES_PER_HOST: usize = 50;
@@ -25,6 +23,9 @@ pub(crate) struct CapacityArgs {
     /// The simulated seconds to measure. Each has 10,000 events.
     #[arg(long, default_value_t = 150, value_parser = clap::value_parser!(u64).range(1..=1_800))]
     seconds: u64,
+    /// The number of workloads whose SVIDs a second detector checks for forgeries.
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(10..=2_000_000))]
+    workloads: u64,
 }
 
 /// Workloads that each renew an SVID every hour, use a key and call other workloads.
@@ -50,7 +51,7 @@ pub(crate) fn run(args: &CapacityArgs) -> Result<(), String> {
             .filter_map(|n| {
                 let (identity, step) = (population.random.index(identities), population.random.index(EDGES + 2));
                 let record = population.record(start + n * SECOND / EVENTS_PER_SECOND_TARGET, identity, step + 1)?;
-                Some(to_leaf(record, second * EVENTS_PER_SECOND_TARGET + n))
+                Some(record.into_leaf(second * EVENTS_PER_SECOND_TARGET + n))
             })
             .collect();
         let timer = Instant::now();
@@ -70,9 +71,10 @@ pub(crate) fn run(args: &CapacityArgs) -> Result<(), String> {
     let save_ms = timer.elapsed().as_millis();
     drop(detector);
     let timer = Instant::now();
-    let _loaded = Detector::load(&checkpoint).map_err(|error| error.to_string())?;
+    let loaded = Detector::load(&checkpoint).map_err(|error| error.to_string())?;
     let load_ms = timer.elapsed().as_millis();
-    let memory = peak_memory_mib()?;
+    drop(loaded);
+    let memory = memory_mib("VmHWM:")?;
 
     println!("Capacity with {identities} workload identities (synthetic data, one thread)\n");
     println!("Baselines:   {baselines}, of which {learning} are still learning");
@@ -83,7 +85,8 @@ pub(crate) fn run(args: &CapacityArgs) -> Result<(), String> {
     println!("Target: at least {EVENTS_PER_SECOND_TARGET} events a second: {}", verdict(is_fast));
     let is_small = memory <= MEMORY_MIB_TARGET && baselines >= identities;
     println!("Target: a baseline for each identity within {MEMORY_MIB_TARGET} MiB: {}", verdict(is_small));
-    Ok(())
+    drop((checkpoint, population));
+    certificates::run(args.workloads)
 }
 
 impl Population {
@@ -130,25 +133,6 @@ fn warm_up(detector: &mut Detector, population: &mut Population, until: u64) {
     }
 }
 
-/// Encodes the record of a successful call as the audit log does.
-fn to_leaf(Record(record): Record, index: u64) -> String {
-    let Event { at: Time(at), subject: principal, operation: action, resource, address, credential, details, .. } =
-        record;
-    let tag = |value: Value| if value.is_number() { json!({"count": value}) } else { json!({"text": value}) };
-    let details = Value::Object(details.into_iter().map(|(name, value)| (name, tag(value))).collect());
-    let source = address.map(|address| format!(r#","source":"{address}:50000""#)).unwrap_or_default();
-    let start = format!(r#""v":1,"log":"node-1","index":{index},"at_ms":{at},"principal":"{principal}""#);
-    let call = format!(r#""action":"{action}","resource":"{resource}","outcome":"allow"{source},"front_end":"grpc""#);
-    format!(r#"{{{start},{call},"credential":"{credential}","detail":{details}}}"#)
-}
-
-fn peak_memory_mib() -> Result<f64, String> {
-    let status = std::fs::read_to_string("/proc/self/status")
-        .map_err(|error| format!("cannot read /proc/self/status: {error}: run this benchmark on Linux"))?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
-    kib.map(|kib: f64| kib / 1_024.0).ok_or_else(|| "/proc/self/status has no VmHWM".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -161,7 +145,7 @@ mod tests {
                     Population { workloads: vec![Workload::new("pay", "api")], random: Random::new(1) };
                 population.record(MONDAY, 0, step).unwrap()
             };
-            let parsed = Event::from_leaf(to_leaf(record(), 7).as_bytes()).unwrap();
+            let parsed = Event::from_leaf(record().into_leaf(7).as_bytes()).unwrap();
             let direct = Event { id: "node-1/7".to_owned(), ..record().0 }.attributed();
             assert_eq!(parsed, direct);
         }

@@ -1,7 +1,9 @@
 //! Detection quality and capacity on simulated and recorded data (docs/BENCHMARKS.md).
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
+mod calls;
 mod capacity;
+mod certificates;
 mod leader;
 mod nab;
 mod random;
@@ -17,6 +19,8 @@ use clap::Parser;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+const MIB: f64 = 1_048_576.0;
+
 /// Measures the quality and the capacity of Chancery's detectors.
 #[derive(Parser)]
 enum Command {
@@ -26,6 +30,8 @@ enum Command {
     Traffic(traffic::TrafficArgs),
     /// Measures throughput, memory and checkpoint size with many identities.
     Capacity(capacity::CapacityArgs),
+    /// Evaluates the records of single calls, for callgrind to count the instructions.
+    Calls(calls::CallsArgs),
     /// Scores the rate detector on a directory in the format of the Numenta Anomaly Benchmark.
     Nab(nab::NabArgs),
 }
@@ -45,6 +51,7 @@ fn run(command: Command) -> Result<(), String> {
         Command::Simulate(args) => simulate::run(&args),
         Command::Traffic(args) => traffic::run(&args),
         Command::Capacity(args) => capacity::run(&args),
+        Command::Calls(args) => calls::run(&args),
         Command::Nab(args) => nab::run(&args),
     }
 }
@@ -52,6 +59,14 @@ fn run(command: Command) -> Result<(), String> {
 /// Describes whether a target is met.
 const fn verdict(is_met: bool) -> &'static str {
     if is_met { "met" } else { "NOT MET" }
+}
+
+/// Returns a size in `/proc/self/status`, such as `VmHWM:`.
+fn memory_mib(field: &str) -> Result<f64, String> {
+    let status = std::fs::read_to_string("/proc/self/status")
+        .map_err(|error| format!("cannot read /proc/self/status: {error}: run this benchmark on Linux"))?;
+    let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok());
+    kib.map(|kib: f64| kib / 1_024.0).ok_or_else(|| format!("/proc/self/status has no `{field}`"))
 }
 
 #[cfg(test)]
@@ -75,8 +90,9 @@ mod tests {
         let (root, data) = (dir.path().to_str().unwrap(), data.to_str().unwrap());
         for arguments in [
             &["simulate", "--minutes", "10"][..],
-            &["capacity", "--identities", "10", "--seconds", "1"],
+            &["capacity", "--identities", "10", "--seconds", "1", "--workloads", "30"],
             &["traffic", "--services", data, "--bursty", data],
+            &["calls", "theft"],
             &["nab", root, "--seeds", "1"],
         ] {
             let command = Command::try_parse_from([&["bench-detection"], arguments].concat()).unwrap();

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use access::traffic::{Decision, Period, Tally};
 use detect::{Event, Outcome};
-use serde_json::Value;
+use serde_json::{Value, json};
 use types::{Action, Time};
 
 use crate::random::mix;
@@ -72,6 +72,20 @@ impl Record {
         self.0.details.push((name.to_owned(), value.into()));
         self.0.details.sort_by(|a, b| a.0.cmp(&b.0));
         self
+    }
+
+    /// Encodes the record of a successful call as the audit log does.
+    pub(crate) fn into_leaf(self, index: u64) -> String {
+        let Event {
+            at: Time(at), subject: principal, operation: action, resource, address, credential, details, ..
+        } = self.0;
+        let tag = |value: Value| if value.is_number() { json!({"count": value}) } else { json!({"text": value}) };
+        let details = Value::Object(details.into_iter().map(|(name, value)| (name, tag(value))).collect());
+        let source = address.map(|address| format!(r#","source":"{address}:50000""#)).unwrap_or_default();
+        let start = format!(r#""v":1,"log":"node-1","index":{index},"at_ms":{at},"principal":"{principal}""#);
+        let call =
+            format!(r#""action":"{action}","resource":"{resource}","outcome":"allow"{source},"front_end":"grpc""#);
+        format!(r#"{{{start},{call},"credential":"{credential}","detail":{details}}}"#)
     }
 
     /// Turns the record into that of a call that no policy permits.

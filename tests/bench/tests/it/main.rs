@@ -6,7 +6,7 @@ use std::process::Command;
 #[test]
 #[ignore = "needs CHANCERY_BIN"]
 fn component_benchmarks_run() {
-    check(&["--short"], "restart: streams that were lost again");
+    check(&["--short"], "restart: detector's lag");
 }
 
 #[test]

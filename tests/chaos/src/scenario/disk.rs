@@ -233,10 +233,10 @@ impl Drop for Freeze<'_> {
 }
 
 /// An strace process that injects a fault into every sync of all threads of a process. It detaches on drop.
-struct SyncFaultInjector(Child);
+pub(super) struct SyncFaultInjector(Child);
 
 impl SyncFaultInjector {
-    fn attach(pid: Pid, injection: &str) -> Result<Self, BoxError> {
+    pub(super) fn attach(pid: Pid, injection: &str) -> Result<Self, BoxError> {
         let mut command = Command::new("strace");
         command.args(["-qq", "-f", "-o", "/dev/null", "-p", &pid.to_string()]);
         command.args(["-e", "trace=fdatasync,fsync", "-e", &format!("inject=fdatasync,fsync:{injection}")]);

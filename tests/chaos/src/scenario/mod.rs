@@ -6,6 +6,7 @@ mod cli_processes;
 mod clock_jumps;
 mod clocks;
 mod damage;
+mod deferred_audit;
 mod disk;
 mod harness;
 mod kill;
@@ -105,7 +106,8 @@ impl Scenario {
             Self::Eio | Self::Stall => &[Prerequisite::Strace],
             Self::Clocks | Self::Away => &[Prerequisite::Faketime],
             Self::Upgrade => &[Prerequisite::AnotherBuild],
-            Self::DiskHung | Self::PowerCut => &[Prerequisite::LoopMounts],
+            Self::DiskHung => &[Prerequisite::LoopMounts],
+            Self::PowerCut => &[Prerequisite::LoopMounts, Prerequisite::Strace],
         }
     }
 

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -15,7 +14,6 @@ use chancery_client::Client;
 use launcher::wait_until;
 use parking_lot::Mutex;
 use proto::kms::v1 as kms;
-use rustix::process::Pid;
 use tokio::task::JoinHandle;
 
 use crate::BoxError;
@@ -25,6 +23,7 @@ use crate::stats::SeededRng;
 use crate::tools::run_command;
 
 use super::ScenarioConfig;
+use super::disk::SyncFaultInjector;
 use super::harness::{node_config, node_dir};
 
 /// Number of acknowledged writes between two power cuts, unless `CHAOS_WRITES_PER_ROUND` sets it. Six cuts add up to
@@ -92,6 +91,9 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
     report.record("number of cuts of 1, 2, … nodes", format!("{cut_counts:?}"));
     report.record("time until all nodes served reads", crate::stats::format_percentiles(&recovery_times));
     report.record("lost writes", report.failures.len());
+    if report.failures.is_empty() {
+        super::deferred_audit::run(&mut cluster, &disks, report).await?;
+    }
     Ok(())
 }
 
@@ -118,7 +120,7 @@ fn self_test_power_cut(scratch: &Path, disk: &LoopDisk) -> Result<(), BoxError> 
     Ok(std::fs::remove_file(&kept)?)
 }
 
-fn power_off(scratch: &Path, disks: &[LoopDisk], victims: &[usize]) -> Result<(), BoxError> {
+pub(super) fn power_off(scratch: &Path, disks: &[LoopDisk], victims: &[usize]) -> Result<(), BoxError> {
     let mut args = vec!["-c".into(), POWER_CUT_SCRIPT.into(), scratch.as_os_str().to_owned()];
     args.extend(
         victims.iter().filter_map(|node| disks.get(*node)).map(|disk| disk.mount_point.clone().into_os_string()),
@@ -128,11 +130,11 @@ fn power_off(scratch: &Path, disks: &[LoopDisk], victims: &[usize]) -> Result<()
 
 /// With `--lying-sync`, uses strace to turn every sync into a successful no-op. The scenario must then detect lost
 /// writes.
-fn disable_syncs_if_requested(cluster: &mut Cluster) -> Result<Vec<NoopSyncInjector>, BoxError> {
+fn disable_syncs_if_requested(cluster: &mut Cluster) -> Result<Vec<SyncFaultInjector>, BoxError> {
     if std::env::var_os("CHAOS_LYING_SYNC").is_none() {
         return Ok(Vec::new());
     }
-    (0..cluster.nodes.len()).map(|node| NoopSyncInjector::attach(cluster.node(node)?.pid()?)).collect()
+    (0..cluster.nodes.len()).map(|node| SyncFaultInjector::attach(cluster.node(node)?.pid()?, "retval=0")).collect()
 }
 
 /// Waits until `target_count` writes are acknowledged. Fails only if the writes stop, however slow they are.
@@ -169,7 +171,7 @@ impl LoopDisk {
     }
 
     /// Remounts the image, so that only the data that reached the disk remains.
-    fn remount(&self) -> Result<(), BoxError> {
+    pub(super) fn remount(&self) -> Result<(), BoxError> {
         run_command("umount", [&self.mount_point])?;
         self.mount()
     }
@@ -178,24 +180,6 @@ impl LoopDisk {
 impl Drop for LoopDisk {
     fn drop(&mut self) {
         let _ = run_command("umount", ["-l".as_ref(), self.mount_point.as_os_str()]);
-    }
-}
-
-struct NoopSyncInjector(Child);
-
-impl NoopSyncInjector {
-    fn attach(pid: Pid) -> Result<Self, BoxError> {
-        let mut command = Command::new("strace");
-        command.args(["-qq", "-f", "-o", "/dev/null", "-p", &pid.to_string()]);
-        command.args(["-e", "trace=fdatasync,fsync", "-e", "inject=fdatasync,fsync:retval=0"]);
-        Ok(Self(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?))
-    }
-}
-
-impl Drop for NoopSyncInjector {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

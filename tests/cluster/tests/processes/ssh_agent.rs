@@ -84,6 +84,8 @@ async fn key_in_ssh_agent_signs_once_and_may_wait_for_its_user() {
         run();
         fs::read(&asked).expect("reads").len()
     };
+    // Fetching the trust document takes another connection, which must not ask too.
+    fs::remove_file(agent.dir.join("alice/trust.json")).expect("removes");
     // The user takes longer than a handshake usually may.
     let renew = || drop(agent.run_ok(command(), "auth operator renew"));
     assert_eq!(count_questions("sleep 6", &renew), 1);

@@ -16,6 +16,7 @@ mod compliance;
 mod crypto;
 mod data_set;
 mod detect;
+mod kmip;
 mod kms;
 mod pki;
 mod policy;
@@ -53,6 +54,8 @@ pub const ALL: &[Target] = &[
     kms::RECIPIENT,
     kms::PAIRS,
     kms::MASKING,
+    kmip::TTLV,
+    kmip::OBJECT,
     ca::REQUEST,
     ca::CERTIFICATE,
     ca::PEER,

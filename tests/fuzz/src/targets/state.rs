@@ -21,7 +21,8 @@ pub(super) const PROPOSAL: Target = Target::new("state-proposal", proposals, || 
     let single_commands: Vec<Vec<u8>> =
         commands().into_iter().map(|command| encode_proposal(&proposal(command))).collect();
     let sequence = commands().into_iter().take(10).flat_map(|command| encode_proposal(&proposal(command))).collect();
-    single_commands.into_iter().chain([sequence]).collect()
+    let kmip = kmip_commands().into_iter().flat_map(|command| encode_proposal(&proposal(command))).collect();
+    single_commands.into_iter().chain([sequence, kmip]).collect()
 })
 .spare_bytes(2 << 20);
 
@@ -292,6 +293,24 @@ fn key_commands() -> Vec<Command> {
             force: false,
         }),
     ]
+}
+
+/// Returns commands that create a KMIP object, change it and destroy it.
+fn kmip_commands() -> Vec<Command> {
+    use ::kms::kmip::{Attribute, KmipChange, Tag, attribute};
+    let name = || KeyName::parse("kmip-1").unwrap();
+    let create = KeyCommand::Create {
+        namespace: namespace(),
+        name: name(),
+        id: KeyId([0x4b; 16]),
+        algorithm: Algorithm::KmipAes,
+        settings: KeySettings { kmip: Some(Box::new(super::kmip::sample_object())), ..KeySettings::default() },
+        material: WrappedMaterial::symmetric(vec![2; 81]),
+    };
+    let reason = Attribute::new(attribute::REVOCATION_REASON, vec![Tag::REVOCATION_REASON_CODE.with(2_u32)]);
+    let changes = [KmipChange::Add(Attribute::new("x-b", "b")), KmipChange::Revoke(vec![reason]), KmipChange::Destroy];
+    let changes = changes.map(|change| KeyCommand::ChangeKmip { namespace: namespace(), name: name(), change });
+    [create].into_iter().chain(changes).map(Command::Key).collect()
 }
 
 /// Returns commands for aliases, pre-active versions and scheduled destruction.

@@ -229,6 +229,7 @@ fn secrets_in_approvals_are_reviewed() {
         "CreateLoginSecret.secret_id",
         "ImportKey.wrapped_key",
         "ImportKeyVersion.wrapped_key",
+        "ImportKmipObject.object",
         // It is not replaced, because `GetLoginOptions` gives it to every client.
         "SetIdentityProvider.public_client_secret",
     ];

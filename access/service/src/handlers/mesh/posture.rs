@@ -7,7 +7,7 @@ use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::access::v1 as wire;
-use state::{Command, PostureCommand, Reply, State};
+use state::{Command, PostureCommand, State};
 use types::limits::{POSTURE_CHANGE_INTERVAL_MIN, POSTURE_REFRESH_INTERVAL_MIN};
 use types::{Millis, Posture, PostureReport, Refusal};
 
@@ -37,10 +37,6 @@ impl Mutation<AccessFeature> for wire::ReportPostureRequest {
             }
             _ => Ok(Command::Posture(PostureCommand::Change { agent, posture })),
         }
-    }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ReportPostureResponse, Refusal> {
-        Ok(wire::ReportPostureResponse {})
     }
 }
 

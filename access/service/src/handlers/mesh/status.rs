@@ -3,10 +3,7 @@
 use std::collections::BTreeSet;
 
 use audit::Detail;
-use kernel::node::unsealed::StateView;
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query::{Consistency, Query, QueryContext};
-use kernel::pipeline::target::Target;
 use kernel::wire::page;
 use proto::access::v1 as wire;
 use types::{AgentName, NamespaceName, Refusal};
@@ -17,10 +14,6 @@ use crate::mesh_agents::MeshAgents;
 impl Query<AccessFeature> for wire::GetPolicyStatusRequest {
     /// Each node responds from its own state, which shows whether it is behind.
     const CONSISTENCY: Consistency = Consistency::Local;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GetPolicyStatusResponse, Detail), Refusal> {
         let state = &context.state;

@@ -44,13 +44,21 @@ pub(super) fn list(reviewer: &Reviewer<'_>, name: &str, page: &mut Page) -> Resu
     let row = state.key(&namespace, &name).ok_or_else(|| Refusal::not_found(ResourceKind::Key, &name))?;
     let key = Object::existing(state, &Target::Key(namespace.clone(), name.clone()));
     let is_wanted = |action: &Action| reviewer.action.map_or(action.kind() != ActionKind::Read, |only| only == *action);
+    // KMIP's actions reach only a KMIP object, and only for its owner or a caller with whom a policy shares it.
+    let direct = |subject: &Subject| {
+        let shared = || reviewer.accesses(subject, &key, |action| *action == Action::UseSharedKmipObject);
+        let is_shared = || shared().iter().any(|access| access.effect != BLOCKED);
+        let has_kmip = row.kmip.as_ref().is_some_and(|object| object.owner == subject.principal || is_shared());
+        let applies = |action: &Action| has_kmip || !action.as_str().starts_with("KmipService.");
+        reviewer.accesses(subject, &key, |action| is_wanted(action) && applies(action))
+    };
 
     let mut names = candidates(reviewer, &BTreeSet::from([&namespace]));
+    names.extend(row.kmip.as_ref().map(|object| object.owner.to_string()));
     // Once the time is up, the remaining workloads are taken to have access, so that no result is missing.
     let started = Instant::now();
     let has_access = |name: &&String| {
-        let may_act =
-            |subject: &Subject| reviewer.accesses(subject, &key, is_wanted).iter().any(|row| row.effect != BLOCKED);
+        let may_act = |subject: &Subject| direct(subject).iter().any(|row| row.effect != BLOCKED);
         is_overdue(started) || reviewer.subjects(name).iter().any(may_act)
     };
     let workloads = by_owner(reviewer, names.iter().filter(|name| name.starts_with("spiffe://")).filter(has_access));
@@ -61,8 +69,7 @@ pub(super) fn list(reviewer: &Reviewer<'_>, name: &str, page: &mut Page) -> Resu
     for name in names.range((Bound::Excluded(page.after.clone()), Bound::Unbounded)) {
         let mut rows = Vec::new();
         for subject in reviewer.subjects(name) {
-            let direct = reviewer.accesses(&subject, &key, is_wanted);
-            for row in direct.into_iter().chain(indirect(reviewer, &subject, &namespace, &workloads)) {
+            for row in direct(&subject).into_iter().chain(indirect(reviewer, &subject, &namespace, &workloads)) {
                 if !rows.contains(&row) {
                     rows.push(row);
                 }

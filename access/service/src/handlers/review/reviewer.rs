@@ -249,6 +249,7 @@ impl<'a> Reviewer<'a> {
         let mut parts = vec![format!("role {} in {}", binding.role, binding.scope)];
         parts
             .extend(matches!(binding.principal, Principal::Group(_)).then(|| format!("through {}", binding.principal)));
+        parts.extend((binding.role == Role::KmipClient).then(|| "for its own objects".to_owned()));
         parts.extend(grant.and_then(|row| row.expires).map(|expires| format!("until {}", expires.to_rfc3339())));
         parts.extend(grant.and_then(|row| row.budget).map(|budget| format!("with the budget {budget}")));
         parts.join(" ")

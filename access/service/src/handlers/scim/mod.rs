@@ -73,10 +73,6 @@ impl Mutation<AccessFeature> for wire::DeleteUserRequest {
         let (provider, id) = parse_name(&self.name, "/users/")?;
         Ok(Command::Scim(ScimCommand::DeleteUser { provider, id: parse_id(id)? }))
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteUserResponse {})
-    }
 }
 
 impl Query<AccessFeature> for wire::ListUsersRequest {
@@ -150,10 +146,6 @@ impl Mutation<AccessFeature> for wire::DeleteScimGroupRequest {
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (provider, id) = parse_name(&self.name, "/groups/")?;
         Ok(Command::Scim(ScimCommand::DeleteGroup { provider, id: parse_id(id)? }))
-    }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteScimGroupResponse {})
     }
 }
 

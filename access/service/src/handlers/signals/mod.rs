@@ -49,10 +49,6 @@ impl Mutation<AccessFeature> for wire::ReceiveSecurityEventRequest {
         let event = event::parse(&provider, url, &claims)?;
         Ok(Command::Signal(SignalCommand::Receive { provider, event }))
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::ReceiveSecurityEventResponse {})
-    }
 }
 
 impl Mutation<AccessFeature> for wire::SetRiskRequest {
@@ -75,10 +71,6 @@ impl Mutation<AccessFeature> for wire::SetRiskRequest {
 }
 
 impl Query<AccessFeature> for wire::ListSignalsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListSignalsResponse, Detail), Refusal> {
         let (after, size) = (page::parse_token(&self.page_token, Principal::parse)?, page::size(self.page_size)?);
         let result = list_page(&self.filter, "chancery.access.v1.SignalRecord", size, after, |after, size| {

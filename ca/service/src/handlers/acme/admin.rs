@@ -88,10 +88,6 @@ impl Mutation<CaFeature> for wire::DeleteAcmeKeyRequest {
         let (namespace, id) = resource_name::acme_key(&self.name)?;
         Ok(Command::Acme(AcmeCommand::DeleteKey { namespace, id }))
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteAcmeKeyResponse {})
-    }
 }
 
 impl Mutation<CaFeature> for wire::DeactivateAcmeAccountRequest {

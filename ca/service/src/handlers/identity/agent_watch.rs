@@ -128,9 +128,10 @@ fn add_trust_data(state: &State, agent: &AgentName, parts: &mut UpdateBuilder) {
         let revocation = ca::revocation(namespace, subject, row);
         parts.push_revocation(wire::Revocation { principal: String::new(), reason: String::new(), ..revocation });
     }
-    for (namespace, id) in state.response_quarantines_for_agent(agent) {
-        let (parent, spiffe_id) = (format!("namespaces/{namespace}"), id.to_string());
-        parts.push_revocation(wire::Revocation { parent, spiffe_id, quarantined: true, ..wire::Revocation::default() });
+    for (namespace, target) in state.response_revocations_for_agent(agent) {
+        let (parent, (spiffe_id, serial)) = (format!("namespaces/{namespace}"), ca::revocation_target(&target));
+        let quarantined = serial.is_empty();
+        parts.push_revocation(wire::Revocation { parent, spiffe_id, serial, quarantined, ..Default::default() });
     }
     for (trust_domain, row) in state.federations().filter(|(_, row)| !row.document.is_empty()) {
         let (trust_domain, document) = (trust_domain.to_string(), row.document.clone());

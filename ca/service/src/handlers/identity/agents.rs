@@ -38,10 +38,6 @@ impl Mutation<CaFeature> for wire::RedeemTokenRequest {
         authenticate_join_token(state, proof, &self.token)
     }
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let token = parse_join_token(&self.token)?;
         let spki = context
@@ -96,14 +92,6 @@ impl Mutation<CaFeature> for wire::DeleteAgentRequest {
             Command::Agent(AgentCommand::Revoke { name: resource_name::agent(&self.name)?, ban: false }),
         )
     }
-
-    fn response(
-        &self,
-        _context: &mutation::MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::DeleteAgentResponse, Refusal> {
-        Ok(wire::DeleteAgentResponse {})
-    }
 }
 
 impl Mutation<CaFeature> for wire::AckBundleRequest {
@@ -134,21 +122,9 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
             tainted_replaced: !self.replacement_pending,
         }))
     }
-
-    fn response(
-        &self,
-        _context: &mutation::MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::AckBundleResponse, Refusal> {
-        Ok(wire::AckBundleResponse {})
-    }
 }
 
 impl Query<CaFeature> for wire::ListAgentsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListAgentsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| AgentName::parse(text).ok())?;
         let size = page::size(self.page_size)?;

@@ -2,11 +2,8 @@
 
 use audit::Detail;
 use kernel::keystore::api_root;
-use kernel::node::unsealed::StateView;
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::{Query, trim};
-use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::time::timestamp;
@@ -19,10 +16,6 @@ use types::{Reason, Refusal, SpkiHash};
 use crate::CaFeature;
 
 impl Query<CaFeature> for wire::GetApiTlsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ApiTls, Detail), Refusal> {
         Ok((api_tls_response(&context.state)?, Detail::new()))
     }
@@ -30,10 +23,6 @@ impl Query<CaFeature> for wire::GetApiTlsRequest {
 
 impl Mutation<CaFeature> for wire::PrepareApiRootRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let root = api_root::generate(context.keyring, context.state)?;
@@ -47,10 +36,6 @@ impl Mutation<CaFeature> for wire::PrepareApiRootRequest {
 
 impl Mutation<CaFeature> for wire::ActivateApiRootRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let id = SpkiHash::from_hex(&self.id.to_ascii_lowercase()).ok_or_else(|| {
@@ -70,10 +55,6 @@ impl Mutation<CaFeature> for wire::SetApiNamesRequest {
 
     fn trim(&mut self) {
         trim(&mut self.names, API_NAMES_MAX);
-    }
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {

@@ -12,7 +12,6 @@ use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_t
 use kernel::pipeline::authn::{Caller, Credentials, join_token_caller};
 use kernel::pipeline::mutation::{Mutation, Prepared};
 use kernel::pipeline::query::Query;
-use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
@@ -122,10 +121,6 @@ fn from_wire(attestor: &wire::Attestor) -> Result<Attestor, Refusal> {
 impl Mutation<CaFeature> for wire::SetAttestorRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     /// Checks that the leader can review tokens, so that a missing setting or permission is reported to the admin.
     async fn prepare(&self, node: &Arc<Node>, _unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         // `command` reports an invalid attestor.
@@ -156,31 +151,15 @@ impl Mutation<CaFeature> for wire::SetAttestorRequest {
 impl Mutation<CaFeature> for wire::DeleteAttestorRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         context.require_etag(
             &self.etag,
             Command::Attestor(AttestorCommand::Delete { name: resource_name::attestor(&self.name)? }),
         )
     }
-
-    fn response(
-        &self,
-        _context: &mutation::MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::DeleteAttestorResponse, Refusal> {
-        Ok(wire::DeleteAttestorResponse {})
-    }
 }
 
 impl Query<CaFeature> for wire::ListAttestorsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(
         self,
         context: &query::QueryContext<'_>,
@@ -276,10 +255,6 @@ impl Mutation<CaFeature> for wire::AttestRequest {
         source.check_review(&self.token, &review).map_err(|reason| rejection(self, caller, &reason))?;
         node.rate_limits.token_reviews.refund(caller.source);
         Ok(())
-    }
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
     }
 
     /// Refuses to replace the key of an agent that is still connected, because evidence can be copied.

@@ -3,11 +3,9 @@
 use ::ca::{Authority, AuthorityState};
 use audit::Detail;
 use kernel::common::resource_name;
-use kernel::node::unsealed::{StateView, effective_time};
-use kernel::pipeline::authn::Caller;
+use kernel::node::unsealed::effective_time;
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::{Consistency, Query};
-use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::time::{duration, timestamp};
@@ -57,10 +55,6 @@ fn svid_root(state: &State) -> wire::SvidRoot {
 }
 
 impl Query<CaFeature> for wire::GetSvidRootRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::SvidRoot, Detail), Refusal> {
         Ok((svid_root(&context.state), Detail::new()))
     }
@@ -68,10 +62,6 @@ impl Query<CaFeature> for wire::GetSvidRootRequest {
 
 impl Mutation<CaFeature> for wire::SetSvidRootRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let issuer = (!self.issuer.is_empty()).then(|| resource_name::certificate_issuer(&self.issuer)).transpose()?;
@@ -86,10 +76,6 @@ impl Mutation<CaFeature> for wire::SetSvidRootRequest {
 impl Query<CaFeature> for wire::GetBundleRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
 
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Bundle, Detail), Refusal> {
         let bundle = bundle(&context.state)?;
         let detail = Detail::new().count("sequence", bundle.sequence);
@@ -99,10 +85,6 @@ impl Query<CaFeature> for wire::GetBundleRequest {
 
 impl Query<CaFeature> for wire::ListAuthoritiesRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(
         self,
@@ -117,10 +99,6 @@ impl Query<CaFeature> for wire::ListAuthoritiesRequest {
 
 impl Mutation<CaFeature> for wire::RotateAuthoritiesRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::Authority(AuthorityCommand::Rotate))
@@ -143,10 +121,6 @@ impl Mutation<CaFeature> for wire::RotateAuthoritiesRequest {
 
 impl Mutation<CaFeature> for wire::TaintAuthorityRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::Authority(AuthorityCommand::Taint {

@@ -119,14 +119,6 @@ impl Mutation<CaFeature> for wire::DeleteEntryRequest {
         }
         Ok(Command::Entry(EntryCommand::Delete { namespace, name }))
     }
-
-    fn response(
-        &self,
-        _context: &mutation::MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::DeleteEntryResponse, Refusal> {
-        Ok(wire::DeleteEntryResponse {})
-    }
 }
 
 impl Query<CaFeature> for wire::GetEntryRequest {

@@ -2,11 +2,9 @@
 
 use audit::Detail;
 use kernel::common::etag::etag;
-use kernel::node::unsealed::{StateView, effective_time};
-use kernel::pipeline::authn::Caller;
+use kernel::node::unsealed::effective_time;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext};
-use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
@@ -35,10 +33,6 @@ fn to_wire(state: &State) -> wire::ExternalAuthorities {
 }
 
 impl Query<CaFeature> for wire::GetExternalAuthoritiesRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         Ok((to_wire(&context.state), Detail::new()))
     }
@@ -46,10 +40,6 @@ impl Query<CaFeature> for wire::GetExternalAuthoritiesRequest {
 
 impl Mutation<CaFeature> for wire::SetExternalAuthoritiesRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let source = match (self.document.as_str(), self.synchronize) {
@@ -68,10 +58,6 @@ impl Mutation<CaFeature> for wire::SetExternalAuthoritiesRequest {
 impl Mutation<CaFeature> for wire::SyncExternalAuthoritiesRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (document, acknowledged_sequence) = (self.document.clone(), self.acknowledged_sequence);
         Ok(ExternalAuthoritiesCommand::Sync { document, acknowledged_sequence }.into())
@@ -85,15 +71,7 @@ impl Mutation<CaFeature> for wire::SyncExternalAuthoritiesRequest {
 impl Mutation<CaFeature> for wire::DeleteExternalAuthoritiesRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         context.require_etag(&self.etag, ExternalAuthoritiesCommand::Delete.into())
-    }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteExternalAuthoritiesResponse {})
     }
 }

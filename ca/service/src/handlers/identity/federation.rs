@@ -4,11 +4,8 @@ use ::ca::federation::parse_bundle;
 use ::ca::{Endpoint, EndpointProfile};
 use audit::Detail;
 use kernel::common::etag::etag;
-use kernel::node::unsealed::StateView;
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::Query;
-use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
@@ -74,10 +71,6 @@ fn endpoint(relationship: &wire::Relationship) -> Result<Option<Endpoint>, Refus
 impl Mutation<CaFeature> for wire::SetRelationshipRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let relationship = self.relationship.clone().unwrap_or_default();
         let change = FederationCommand::Set {
@@ -99,29 +92,13 @@ impl Mutation<CaFeature> for wire::SetRelationshipRequest {
 impl Mutation<CaFeature> for wire::DeleteRelationshipRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let trust_domain = parse_trust_domain(&self.trust_domain)?;
         context.require_etag(&self.etag, Command::Federation(FederationCommand::Delete { trust_domain }))
     }
-
-    fn response(
-        &self,
-        _context: &mutation::MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::DeleteRelationshipResponse, Refusal> {
-        Ok(wire::DeleteRelationshipResponse {})
-    }
 }
 
 impl Query<CaFeature> for wire::ListRelationshipsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(
         self,
         context: &query::QueryContext<'_>,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use audit::Detail;
-use ca::pki::{CertificateName, CertificateRequest, Chain, SubordinateCa};
+use ca::pki::{CertificateName, CertificateRequest, Chain, IssuerKeyType, SubordinateCa};
 use ca::{RequestedKey, Serial};
 use kernel::common::errors::internal;
 use kernel::common::resource_name;
@@ -36,6 +36,7 @@ use super::generated_key::{GeneratedKey, GeneratedKeyType};
 use super::issuer_versions::validate_chain;
 use crate::CaFeature;
 use crate::handlers::identity::svid::recheck_before_signing;
+use crate::issuing::Signers;
 
 /// Audit record fields that hold the names of a certificate that is not stored, at up to 255 bytes each.
 const NAME_AUDIT_FIELDS: [&str; (CERTIFICATE_NAMES_MAX * 256).div_ceil(AUDIT_TEXT_BYTES_MAX)] =
@@ -80,15 +81,12 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
             // A refusal from here is final, so a new leader must not base it on a stale state.
             let state = unsealed.fresh_state().await?;
             let issuance = Issuance::new(node, unsealed, state, self.clone(), caller, true).await?;
-            let (keyring, state, namespace) =
-                (Arc::clone(&unsealed.keyring), unsealed.state(), issuance.namespace.clone());
-            let now = unsealed.signing_time()?;
-            let uses_hsm = state.profile_uses_hsm(&namespace, &issuance.profile);
-            let sign = move || {
+            let (keyring, state, now) = (Arc::clone(&unsealed.keyring), unsealed.state(), unsealed.signing_time()?);
+            let sign = move |issuance: Issuance| {
                 let signed = issuance.sign(&keyring, &state, now)?;
                 Ok((signed.serial, issuance.command(&state, signed, now)?, issuance))
             };
-            unsealed.keyring.run_signing(uses_hsm, Some(&namespace), sign).await
+            issuance.run(node, unsealed, sign).await
         };
         Box::pin(prepared).await.map(Prepared::new).map_err(ProposalError::Refused)
     }
@@ -130,7 +128,7 @@ impl Query<CaFeature> for wire::CreateCertificateRequest {
     }
 
     /// The issuer's first chain may just have been imported through another node.
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         find_profile(state, self).and_then(|row| state.certificate_issuer(&row.issuer)?.active()).is_none()
     }
 
@@ -146,11 +144,9 @@ impl Query<CaFeature> for wire::CreateCertificateRequest {
         let issuance =
             Issuance::new(context.node, context.unsealed, context.state.clone(), self, context.caller, false).await?;
         let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
-        let namespace = issuance.namespace.clone();
-        let uses_hsm = context.state.profile_uses_hsm(&namespace, &issuance.profile);
         // Policies saw the default lifetime of this revision.
         let revision = find_profile(&context.state, &issuance.request).map(|row| row.revision);
-        let sign = move || {
+        let sign = move |issuance: Issuance| {
             let state = recheck_before_signing(&unsealed, &caller)?;
             let is_unchanged = find_profile(&state, &issuance.request).map(|row| row.revision) == revision;
             if !is_unchanged || !skips_inventory(&state, &issuance.request) {
@@ -160,7 +156,7 @@ impl Query<CaFeature> for wire::CreateCertificateRequest {
             let signed = issuance.sign(&unsealed.keyring, &state, now)?;
             describe_unstored(&state, &caller, &issuance, signed, now)
         };
-        context.unsealed.keyring.run_signing(uses_hsm, Some(&namespace), sign).await
+        issuance.run(context.node, context.unsealed, sign).await
     }
 }
 
@@ -202,6 +198,27 @@ impl Issuance {
             generated_key = Some(key_type.generate(unsealed, &namespace).await?);
         }
         Ok(Self { request, namespace, profile, caller, agent, names, generated_key, is_stored })
+    }
+
+    /// Runs `work` off the async threads. A P-256 signature costs as much as an SVID's, so it shares their queue, which
+    /// uses every core and wakes a thread once for several requests. Slower keys must not delay SVIDs.
+    async fn run<T: Send + 'static>(
+        self,
+        node: &Node,
+        unsealed: &UnsealedNode,
+        work: impl FnOnce(Self) -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let (state, namespace, caller) = (unsealed.state(), self.namespace.clone(), self.caller.clone());
+        let uses_hsm = state.profile_uses_hsm(&namespace, &self.profile);
+        let active =
+            find_profile(&state, &self.request).and_then(|row| state.certificate_issuer(&row.issuer)?.active());
+        let is_fast = !uses_hsm && active.is_some_and(|(_, version)| version.key.key_type == IssuerKeyType::EcdsaP256);
+        drop(state);
+        if is_fast {
+            node.local::<Signers>().run(&caller, &namespace, move || work(self)).await
+        } else {
+            unsealed.keyring.run_signing(uses_hsm, Some(&namespace), move || work(self)).await
+        }
     }
 
     /// Checks the request and signs its certificate. A dry run signs nothing.
@@ -275,7 +292,6 @@ fn describe_unstored(
     let (issuer, issuer_version, version) = signer.ok_or_else(|| internal("the issuer's key is missing"))?;
     let (serial, names): (_, Vec<String>) =
         (signed.serial.to_hex(), signed.names.iter().map(ToString::to_string).collect());
-    let digest: String = crypto::hash::sha256(&signed.der).iter().map(|byte| format!("{byte:02x}")).collect();
     let detail = Detail::new()
         .text("serial", &serial)
         .text("certificate_issuer", issuer.as_str())
@@ -283,7 +299,7 @@ fn describe_unstored(
         .text("certificate_profile", issuance.profile.as_str())
         .long_text(&NAME_AUDIT_FIELDS, &names.join(" "))
         .text("not_after", &signed.not_after.to_rfc3339())
-        .text("certificate_sha256", &digest)
+        .text("certificate_sha256", &types::id::to_hex(&crypto::hash::sha256(&signed.der)))
         .text("inventory", "skipped");
     let certificate = wire::Certificate {
         serial,

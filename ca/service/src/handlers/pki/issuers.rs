@@ -74,10 +74,6 @@ impl Mutation<CaFeature> for wire::DeleteCertificateIssuerRequest {
         let command = Command::CertificateIssuer(CertificateIssuerCommand::Delete { name, force: self.force });
         context.require_etag(&self.etag, command)
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteCertificateIssuerResponse {})
-    }
 }
 
 impl Query<CaFeature> for wire::GetCertificateIssuerRequest {
@@ -91,10 +87,6 @@ impl Query<CaFeature> for wire::GetCertificateIssuerRequest {
 }
 
 impl Query<CaFeature> for wire::ListCertificateIssuersRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| CertificateIssuerName::parse(text).ok())?;
         let state: &State = &context.state;

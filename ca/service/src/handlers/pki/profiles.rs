@@ -71,10 +71,6 @@ impl Mutation<CaFeature> for wire::DeleteCertificateProfileRequest {
         let command = CertificateProfileCommand::Delete { namespace, name };
         context.require_etag(&self.etag, Command::CertificateProfile(command))
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteCertificateProfileResponse {})
-    }
 }
 
 impl Query<CaFeature> for wire::GetCertificateProfileRequest {

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_client::proto::compat::v1::VaultRequest;
 use serde_json::{Map, Value};
+use types::limits::VAULT_BATCH_ITEMS_MAX;
 
 use super::client::Data;
 use super::logins::token_path;
@@ -155,12 +156,16 @@ impl AuditLog {
         let wrapped = entry.pointer("/request/wrap_ttl").is_some();
         let data = entry.pointer("/request/data").and_then(Value::as_object).filter(|_| !is_other_engine);
         let key = GroupKey { caller, engine: engine.to_owned(), method, path, wrapped, body: String::new() };
-        for body in self.bodies(data.cloned().unwrap_or_default()) {
-            let bytes = size_of::<GroupKey>() + key.caller.len() + key.engine.len() + key.path.len() + body.len();
-            if bytes > REQUEST_BYTES_MAX {
-                self.unreadable += 1;
-                continue;
-            }
+        let key_bytes = size_of::<GroupKey>() + key.caller.len() + key.engine.len() + key.path.len();
+        // Stop at the first large body, because every item of a batch repeats the shared fields.
+        let bodies = self.bodies(data.cloned().unwrap_or_default());
+        let bodies = bodies.map(|body| (key_bytes + body.len() <= REQUEST_BYTES_MAX).then_some(body));
+        let Some(bodies) = bodies.collect::<Option<BTreeSet<_>>>() else {
+            self.unreadable += 1;
+            return;
+        };
+        for body in bodies {
+            let bytes = key_bytes + body.len();
             let count = self.requests.entry(GroupKey { body, ..key.clone() }).or_default();
             self.bytes += if *count == 0 { bytes } else { 0 };
             *count += 1;
@@ -201,13 +206,13 @@ impl AuditLog {
         caller
     }
 
-    /// Returns the body without its data. Each kind of item in a batch becomes a request of its own.
-    fn bodies(&self, mut shared: Map<String, Value>) -> BTreeSet<String> {
+    /// Returns the body without its data. Each item of a batch becomes a request of its own.
+    fn bodies(&self, mut shared: Map<String, Value>) -> impl Iterator<Item = String> {
         let items = match shared.remove("batch_input") {
             Some(Value::Array(items)) if !items.is_empty() => items,
             _ => vec![Value::Null],
         };
-        let to_body = |item: Value| {
+        let to_body = move |item: Value| {
             let mut fields = shared.clone();
             fields.extend(item.as_object().cloned().unwrap_or_default());
             let mut body = Value::Object(fields);
@@ -224,7 +229,7 @@ impl AuditLog {
             });
             body.to_string()
         };
-        items.into_iter().map(to_body).collect()
+        items.into_iter().take(VAULT_BATCH_ITEMS_MAX).map(to_body)
     }
 }
 

@@ -86,7 +86,10 @@ fn data_takes_no_memory_and_is_never_sent() {
         log.read_line(&encryption(json!({"data": {"batch_input": vec![json!({"plaintext": number.to_string()}); 3]}})));
     }
     log.read_line(&encryption(json!({"data": {"alt_names": "a".repeat(REQUEST_BYTES_MAX)}})));
-    assert!(log.bytes < 1_000 && log.unreadable == 1);
+    // Reading stops at the first item, because all repeat the large field.
+    let items: Vec<Value> = (0..100).map(|number| json!({"unknown": number})).collect();
+    log.read_line(&encryption(json!({"data": {"alt_names": "a".repeat(REQUEST_BYTES_MAX), "batch_input": items}})));
+    assert!(log.bytes < 1_000 && log.unreadable == 2);
     assert_eq!(describe(&mut log), "auth/ar/app: 1000 POST team/transit/encrypt/a {\"plaintext\":\"AAAA\"} {}\n");
 }
 

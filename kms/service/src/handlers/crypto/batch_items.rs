@@ -169,7 +169,7 @@ macro_rules! batch {
                 kernel::node::rate_limits::Cost { batch_items: self.items.len() as u64, ..Default::default() }
             }
 
-            fn needs_newer_state(&self, $state: &StateView) -> bool {
+            fn needs_newer_state(&self, $state: &StateView, _target: &Target) -> bool {
                 let $this = self;
                 $lacks
             }

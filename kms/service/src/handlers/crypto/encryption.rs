@@ -486,7 +486,7 @@ pub(crate) fn is_version_missing(state: &StateView, ciphertext: &[u8]) -> bool {
 /// Like [`is_version_missing`], for a request that may also name the key in `name`.
 fn is_named_version_missing(state: &StateView, name: &str, ciphertext: &[u8]) -> bool {
     is_version_missing(state, ciphertext)
-        || is_key_or_version_missing(state, name, vault::ciphertext_version(ciphertext))
+        || (!name.is_empty() && is_key_or_version_missing(state, name, vault::ciphertext_version(ciphertext)))
 }
 
 /// Returns the target of a request that names its key in `name`, or else identifies it by the ciphertext.
@@ -547,7 +547,7 @@ impl Query<KmsFeature> for wire::EncryptRequest {
         vault::Binding::new(key, &context, &self.additional_authenticated_data)?.check_plaintext(key.algorithm, &[])
     }
 
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
 
@@ -579,7 +579,7 @@ batch! {
 }
 
 impl Query<KmsFeature> for wire::DecryptRequest {
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_named_version_missing(state, &self.name, &self.ciphertext)
     }
 
@@ -622,7 +622,7 @@ batch! {
 }
 
 impl Query<KmsFeature> for wire::GenerateDataKeyRequest {
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
 
@@ -742,7 +742,7 @@ fn disclosed_items<'a, 'b>(
 }
 
 impl Query<KmsFeature> for wire::ReEncryptRequest {
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_named_version_missing(state, &self.source_name, &self.ciphertext)
             || is_destination_missing(state, &self.parent, &self.destination_name)
     }

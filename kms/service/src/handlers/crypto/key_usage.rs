@@ -53,14 +53,13 @@ pub(crate) async fn consume_per_item<'a, T>(
             record_denied_use(context, key_use, sizes.len(), &refusal);
             return Err(refusal);
         }
-        shortfall => {
-            shortfall.unwrap_or_else(|| Refusal::new(Reason::Internal, "no key version was assigned to the item"))
-        }
+        shortfall => shortfall,
     };
+    let unassigned = || Refusal::new(Reason::Internal, "no key version was assigned to the item");
     let mut versions = versions.into_iter();
     let assigned = items.into_iter().map(|item| {
         let item = item?;
-        versions.next().map(|version| (version, item)).ok_or_else(|| item_refusal.clone())
+        versions.next().map(|version| (version, item)).ok_or_else(|| item_refusal.clone().unwrap_or_else(unassigned))
     });
     Ok((current, assigned.collect()))
 }

@@ -36,7 +36,7 @@ impl Query<KmsFeature> for wire::MaskRequest {
         cost(&self.values)
     }
 
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_version_missing(state, &self.name, self.version)
     }
 
@@ -64,7 +64,7 @@ impl Query<KmsFeature> for wire::UnmaskRequest {
         cost(&self.values)
     }
 
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_version_missing(state, &self.name, self.version)
     }
 
@@ -109,7 +109,7 @@ impl Query<KmsFeature> for wire::RemaskRequest {
         cost(&self.values)
     }
 
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         [self.source_version, self.version].into_iter().any(|version| is_version_missing(state, &self.name, version))
     }
 

@@ -429,7 +429,7 @@ impl Query<KmsFeature> for wire::SignRequest {
         signature_format(self.signature_format)?.check(key.algorithm)
     }
 
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
 
@@ -456,7 +456,7 @@ impl Query<KmsFeature> for wire::VerifyRequest {
         signature_options(key, self.options.clone())?.0.scheme(key.algorithm).map(drop)
     }
 
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
 
@@ -480,7 +480,7 @@ batch! {
 }
 
 impl Query<KmsFeature> for wire::GenerateMacRequest {
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
 
@@ -503,7 +503,7 @@ batch! {
 }
 
 impl Query<KmsFeature> for wire::VerifyMacRequest {
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
 
@@ -526,7 +526,7 @@ batch! {
 }
 
 impl Query<KmsFeature> for wire::AsymmetricDecryptRequest {
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
 

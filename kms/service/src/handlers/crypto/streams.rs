@@ -325,7 +325,7 @@ fn start_detail(version: u32, pseudonym: Option<[u8; 32]>) -> Detail {
 }
 
 impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::EncryptStreamRequest> {
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         let start = self.first.as_ref().ok().and_then(|first| first.start.as_ref());
         start.is_some_and(|start| is_key_missing(state, &start.name))
     }
@@ -372,7 +372,7 @@ impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::EncryptStreamReque
 }
 
 impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::DecryptStreamRequest> {
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         self.first.as_ref().is_ok_and(|first| is_version_missing(state, &first.ciphertext))
     }
 

@@ -101,14 +101,6 @@ impl Mutation<KmsFeature> for wire::DeleteAliasRequest {
         check_etag(context.state, &self.etag, find_alias(context.state, &namespace, &name)?.revision)?;
         Ok(Command::Alias(AliasCommand::Delete { namespace, name }))
     }
-
-    fn response(
-        &self,
-        _context: &mutation::MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::DeleteAliasResponse, Refusal> {
-        Ok(wire::DeleteAliasResponse {})
-    }
 }
 
 impl Query<KmsFeature> for wire::GetAliasRequest {

@@ -273,7 +273,7 @@ impl CustomRequest<KmsFeature> for wire::ExportKeyVersionRequest {
 }
 
 impl Query<KmsFeature> for wire::ExportKeyVersionRequest {
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
 

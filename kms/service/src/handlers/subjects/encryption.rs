@@ -48,7 +48,7 @@ impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
         Cost { batch_items: self.items.len() as u64, ..Cost::default() }
     }
 
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_namespace_missing(state, &self.parent)
     }
 
@@ -112,7 +112,7 @@ impl Query<KmsFeature> for wire::DecryptForSubjectRequest {
         Cost { batch_items: self.items.len() as u64, ..Cost::default() }
     }
 
-    fn needs_newer_state(&self, state: &StateView) -> bool {
+    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
         is_namespace_missing(state, &self.parent)
     }
 

@@ -50,10 +50,6 @@ impl Mutation<KmsFeature> for wire::DeleteHoldRequest {
         let (namespace, name) = resource_name::hold(&self.name)?;
         Ok(Command::Hold(HoldCommand::Delete { namespace, name }))
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteHoldResponse {})
-    }
 }
 
 impl Query<KmsFeature> for wire::ListHoldsRequest {

@@ -1,7 +1,7 @@
 //! `GetErasureReceipt`: signs a receipt once an erasure is complete (`docs/spec/subjects.md` §7).
 
 use ::audit::receipt::{KnownBackup, LogPosition, RECEIPT_BACKUPS_MAX, Receipt, SaltedId};
-use ::audit::{Detail, DetailValue, Gap, LogName, Record, add_subjects};
+use ::audit::{Detail, DetailValue, Gap, GapCause, LogName, Record, add_subjects};
 use audit_store::OutcomeKind;
 use kernel::common::resource_name;
 use kernel::node::fence::FenceTerm;
@@ -129,8 +129,9 @@ async fn find_backups(
     let (before, from) = (unsealed.state(), created.time.before(CLOCK_MARGIN));
     let mut is_complete = Box::pin(audit_logs::catch_up(unsealed)).await.is_empty();
     for gap in audit_logs::gaps(unsealed, &before) {
-        // Backups are recorded in the nodes' logs.
-        is_complete = is_complete && (gap.log == LogName::Cluster || ends_before(unsealed, gap, from).await);
+        // Backups are recorded in the nodes' logs, and wait for their sync.
+        let has_no_backup = gap.log == LogName::Cluster || gap.cause == GapCause::Unsynced;
+        is_complete = is_complete && (has_no_backup || ends_before(unsealed, gap, from).await);
     }
     let query = audit_store::Query {
         action: Some(Action::CreateBackup),

@@ -109,6 +109,11 @@ impl Correlations {
         self.texts = texts;
     }
 
+    /// Returns how many groups were forgotten before the end of their window.
+    pub(in crate::rules) const fn evicted(&self) -> u64 {
+        self.groups.evicted.0
+    }
+
     pub(in crate::rules) fn expire(&mut self, now: Time) {
         self.groups.expire(now);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rsigma_eval::{CompiledMatcher, Event as _, EventValue};
 
-use super::fields::{Fields, RARE_NAMES};
+use super::fields::{DETAIL_PREFIX, Fields, RARE_DETAILS, RARE_NAMES};
 
 /// A condition, or a part of one.
 #[derive(Clone, Debug)]
@@ -65,7 +65,8 @@ impl Expression {
             let field = comparison.field.as_str();
             let is_fixed =
                 matches!(field, "api.operation" | "api.service.name" | "method" | "kind" | "outcome" | "status_code");
-            (is_fixed || RARE_NAMES.contains(&field))
+            let is_rare_detail = field.strip_prefix(DETAIL_PREFIX).is_some_and(|name| RARE_DETAILS.contains(&name));
+            (is_fixed || is_rare_detail || RARE_NAMES.contains(&field))
                 && !comparison.matchers.iter().any(|matcher| matches!(matcher, Matcher::Field(_)))
         };
         self.evaluate(&|comparison| is_decided(comparison).then(|| comparison.matches(fields))) != Some(false)

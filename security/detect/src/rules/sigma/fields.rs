@@ -23,8 +23,9 @@ const NORMALIZED_NAMES: &[&str] = &[
     "address",
     "count",
 ];
-/// The fields that no routine call has. Each is also a detail.
+/// The fields that no routine call has, of which each is also a detail, and the other details that none has.
 pub(super) const RARE_NAMES: &[&str] = &["weakened", "key_usage", "first_use", "unusual_name"];
+pub(super) const RARE_DETAILS: &[&str] = &["budget_left"];
 /// The OCSF fields, apart from the details.
 const SINK_NAMES: &[&str] = &[
     "time",
@@ -41,7 +42,7 @@ const SINK_NAMES: &[&str] = &[
     "resources.namespace",
     "unmapped.outcome",
 ];
-const DETAIL_PREFIX: &str = "unmapped.detail.";
+pub(super) const DETAIL_PREFIX: &str = "unmapped.detail.";
 
 /// Returns whether rules can use the field.
 pub(super) fn is_known(name: &str) -> bool {
@@ -56,10 +57,6 @@ pub(super) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    pub(super) const fn new(event: &'a Event) -> Self {
-        Self { event }
-    }
-
     /// Returns a field as text.
     pub(super) fn text(&self, name: &str) -> Option<Cow<'_, str>> {
         match rsigma_eval::Event::get_field(self, name)? {
@@ -187,7 +184,7 @@ mod tests {
         let lines: Vec<&str> = include_str!("../../../../../audit/core/src/ocsf/samples.jsonl").lines().collect();
         for [leaf, line] in lines.as_chunks::<2>().0 {
             let event = Event::from_leaf(leaf.as_bytes()).unwrap();
-            let (fields, json) = (Fields::new(&event), JsonEvent::owned(serde_json::from_str(line).unwrap()));
+            let (fields, json) = (Fields { event: &event }, JsonEvent::owned(serde_json::from_str(line).unwrap()));
             for path in SINK_NAMES.iter().chain(&["unmapped.detail.version", "unmapped.detail.context"]) {
                 assert_eq!(fields.get_field(path), json.get_field(path), "{path} in {line}");
             }

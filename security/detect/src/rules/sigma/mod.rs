@@ -71,10 +71,11 @@ impl Positions {
     }
 }
 
-/// Returns the action of a *routine call*: one that succeeded, changed nothing, and is not new to the baselines. Nearly
-/// all events are such calls, and their action alone excludes nearly all detections.
+/// Returns the action of a *routine call*: one that succeeded, changed nothing, is not new to the baselines and not
+/// near a budget. Nearly all events are such calls, and their action alone excludes nearly all detections.
 pub(super) fn routine_action(event: &Event) -> Option<Action> {
-    let is_plain = event.outcome == Outcome::Allow && !fields::RARE_NAMES.iter().any(|name| event.has(name));
+    let is_rare = |name: &str| fields::RARE_NAMES.contains(&name) || fields::RARE_DETAILS.contains(&name);
+    let is_plain = event.outcome == Outcome::Allow && !event.details.iter().any(|(name, _)| is_rare(name));
     Action::parse(&event.operation).filter(|action| is_plain && action.kind() != ActionKind::Mutate)
 }
 
@@ -89,7 +90,7 @@ impl SigmaFile {
         state: &mut Correlations,
         alerts: &mut Vec<Alert>,
     ) {
-        let (fields, mut matched) = (Fields::new(event), Positions::default());
+        let (fields, mut matched) = (Fields { event }, Positions::default());
         let cached = routine.and_then(|action| self.candidates.get(action as usize));
         let candidates = cached.map_or(Positions::ALL, |cached| *cached.get_or_init(|| self.find_candidates(&fields)));
         if candidates.0 == 0 {

@@ -16,7 +16,7 @@ use crate::rules::subject::SHARED_PRINCIPALS;
 /// Returns advice if it is certain that it accepts the field in no event.
 pub(super) fn check(field: &str, matcher: &Matcher) -> Result<(), &'static str> {
     let event = Event::call(Time::EPOCH, "", "", "");
-    let accepts = |text: &str| matcher.accepts(Some(&EventValue::Str(text.into())), &Fields::new(&event));
+    let accepts = |text: &str| matcher.accepts(Some(&EventValue::Str(text.into())), &Fields { event: &event });
     let is_address =
         |text: &str| text.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().to_string() == text);
     let mut operations = Action::ALL.iter().map(|action| action.as_str());

@@ -101,6 +101,8 @@ impl Merger {
         for head in heads {
             let log = self.logs.entry(head.log).or_default();
             log.committed = Committed::of(state, head.log, head.size, now);
+            // The gap that a power cut leaves has no length, so nothing is skipped for it below.
+            self.gap_end = self.gap_end.max(state.audit_log(head.log).last_unsynced(log.next).unwrap_or(Time::EPOCH));
             if !log.buffer.is_empty() {
                 continue;
             }

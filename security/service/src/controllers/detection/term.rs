@@ -257,7 +257,8 @@ impl<'a> Term<'a> {
             let snapshot = self.worker.run(move |engine| {
                 let (baselines, activity) =
                     (engine.detector.baseline_counts(), engine.detector.activity().summary(now));
-                Snapshot { cursors, skipped_records, baselines, activity, denying }
+                let capacity_warnings = engine.detector.capacity_warnings();
+                Snapshot { cursors, skipped_records, baselines, capacity_warnings, activity, denying }
             });
             self.snapshot = Arc::new(snapshot.await?);
             let pause = SNAPSHOT_INTERVAL_MIN.max(started.elapsed() * SNAPSHOT_PAUSE_FACTOR);

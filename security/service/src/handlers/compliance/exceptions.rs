@@ -2,7 +2,7 @@
 
 use audit::Detail;
 use kernel::common::resource_name;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::node::unsealed::effective_time;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext};
@@ -67,17 +67,9 @@ impl Mutation<SecurityFeature> for wire::DeleteExceptionRequest {
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(ComplianceCommand::DeleteException(exception_name(&self.name)?).into())
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteExceptionResponse {})
-    }
 }
 
 impl Query<SecurityFeature> for wire::ListExceptionsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let all = context.state.exceptions().map(|(name, row)| (name.to_string(), to_wire(&context.state, name, row)));
         let message = "chancery.compliance.v1.Exception";

@@ -6,7 +6,10 @@ use ::ca::{Authority, AuthorityState};
 use ::compliance::report::{Algorithm as Description, Asset, CertificateAsset, KeyAsset, KeyState};
 use ::crypto::hash::sha256;
 use ::crypto::wrap::OVERHEAD_BYTES;
+use ::kms::kmip::KmipState;
+use ::kms::wrapping::split_key_set;
 use ::kms::{Algorithm, Key, Origin, Purpose, VersionState};
+use kernel::node::unsealed::effective_time;
 use state::State;
 use state::rows::{CertificateIssuerState, Namespace, NamespaceLifecycle};
 use types::{KeyName, NamespaceName};
@@ -101,16 +104,25 @@ fn named_key(state: &State, namespace: &NamespaceName, name: &KeyName, key: &Key
         }
         _ => KeyState::Suspended,
     };
-    // An imported HMAC key can have any length.
-    if key.algorithm.purpose() == Purpose::Mac {
-        asset.bits = primary.and_then(|version| version.wrapped.len().checked_sub(OVERHEAD_BYTES)).map(|len| len * 8);
+    // An imported HMAC key and a KMIP object can have any length.
+    if matches!(key.algorithm.purpose(), Purpose::Mac | Purpose::Kmip) {
+        let bytes = primary.and_then(|version| split_key_set(&version.wrapped).1.len().checked_sub(OVERHEAD_BYTES));
+        asset.bits = bytes.map(|bytes| bytes * 8);
     }
     (asset.create_time, asset.activate_time) = (Some(key.created), primary.and_then(|version| version.activated));
     asset.properties = vec![
         ("primary-version", key.primary.to_string()),
         ("version-count", key.version_count.to_string()),
-        ("exportable", key.exportable.to_string()),
+        ("exportable", (key.exportable || key.kmip.is_some()).to_string()),
     ];
+    if let Some(object) = &key.kmip {
+        asset.properties.push(("kmip-client", object.owner.to_string()));
+        asset.state = match (asset.state, object.state(effective_time(state))) {
+            (KeyState::Active, KmipState::Deactivated) => KeyState::Deactivated,
+            (KeyState::Active, KmipState::Compromised) => KeyState::Compromised,
+            (other, _) => other,
+        };
+    }
     if primary.is_some_and(|version| version.origin != Origin::Generated) {
         asset.properties.push(("imported", true.to_string()));
     }

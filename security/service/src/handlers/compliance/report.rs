@@ -14,7 +14,6 @@ use kernel::node::{audit_placement, audit_signer};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::relay::RelayedStream;
-use kernel::pipeline::target::Target;
 use proto::compliance::v1::{GenerateComplianceReportRequest, GenerateComplianceReportResponse as Chunk};
 use proto::rpc::ServerStreaming;
 use tokio::runtime::Handle;
@@ -38,10 +37,6 @@ impl RelayedStream<SecurityFeature> for GenerateComplianceReportRequest {
 }
 
 impl Query<SecurityFeature, ServerStreaming> for GenerateComplianceReportRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let frameworks = match find_framework(&self.framework)? {
             Some(framework) => vec![framework],

@@ -5,11 +5,9 @@ use std::time::Duration;
 use audit::Detail;
 use compliance::{Check, CheckResult, Framework};
 use kernel::node::audit_placement;
-use kernel::node::unsealed::{StateView, UnsealedNode};
-use kernel::pipeline::authn::Caller;
+use kernel::node::unsealed::UnsealedNode;
 use kernel::pipeline::query::{Query, QueryContext, trim};
 use kernel::pipeline::relay::{RelayedQuery, SLOW_RELAY_TIMEOUT};
-use kernel::pipeline::target::Target;
 use kernel::wire::time::timestamp;
 use proto::compliance::v1 as wire;
 use types::{NodeId, Refusal};
@@ -32,10 +30,6 @@ impl RelayedQuery<SecurityFeature> for wire::GetComplianceStatusRequest {
 impl Query<SecurityFeature> for wire::GetComplianceStatusRequest {
     fn trim(&mut self) {
         trim(&mut self.checks, Check::all().count());
-    }
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {

@@ -59,17 +59,9 @@ impl Mutation<SecurityFeature> for wire::DeleteIndicatorListRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         context.require_etag(&self.etag, DetectionCommand::DeleteIndicatorList(list_name(&self.name)?).into())
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteIndicatorListResponse {})
-    }
 }
 
 impl Query<SecurityFeature> for wire::ListIndicatorListsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let state: &State = &context.state;
         let lists = state.indicator_lists().map(|(name, row)| (name.to_string(), list_to_wire(state, name, row)));
@@ -110,10 +102,6 @@ impl Mutation<SecurityFeature> for wire::DeleteCanaryRequest {
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, key) = resource_name::key(&self.key)?;
         Ok(DetectionCommand::DeleteCanary(namespace, key).into())
-    }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteCanaryResponse {})
     }
 }
 
@@ -163,17 +151,9 @@ impl Mutation<SecurityFeature> for wire::DeleteWindowRequest {
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(DetectionCommand::DeleteWindow(window_name(&self.name)?).into())
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteWindowResponse {})
-    }
 }
 
 impl Query<SecurityFeature> for wire::ListWindowsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let windows = context.state.windows().map(|(name, row)| (name.to_string(), window_to_wire(name, row)));
         let message = "chancery.security.v1.Window";

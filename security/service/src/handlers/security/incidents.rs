@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use state::rows::Finding;
 use state::{FindingId, State};
-use types::credential::CredentialType::{self, FixedToken, Key, Login, SecretId, Svid, Token};
+use types::credential::CredentialType::{self, Certificate, FixedToken, Key, Login, SecretId, Svid, Token};
 use types::detection::{EvidenceSource, ItemTotal};
 use types::limits::INCIDENT_QUIET_PERIOD;
 use types::{NamespaceName, Principal, Time};
@@ -63,7 +63,7 @@ pub(super) fn revoke_command(state: &State, row: &Finding) -> Option<String> {
     // AWS credentials end with the token that created them.
     let arguments = match (CredentialType::split_parent(&row.credential), subject) {
         _ if row.is_benign() => return None,
-        (Some((Token | Login | FixedToken | SecretId, id)), _) => format!("auth token revoke {id}"),
+        (Some((Token | Login | FixedToken | SecretId | Certificate, id)), _) => format!("auth token revoke {id}"),
         (Some((Key, _)), Principal::Operator(name)) => format!("auth operator revoke {name}"),
         (_, Principal::Agent(name)) => format!("agent ban {name}"),
         (_, Principal::AcmeAccount(namespace, account)) => {

@@ -8,7 +8,7 @@ use detect::rules::{RuleError, RuleInfo};
 use kernel::common::etag::etag;
 use kernel::common::resource_name;
 use kernel::node::Node;
-use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::{Query, QueryContext};
@@ -76,17 +76,9 @@ impl Mutation<SecurityFeature> for wire::DeleteRuleRequest {
         }
         context.require_etag(&self.etag, DetectionCommand::DeleteRule(name).into())
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(wire::DeleteRuleResponse {})
-    }
 }
 
 impl Query<SecurityFeature> for wire::ListRulesRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let state = State::clone(&context.state);
         let rules = run_blocking(move || {

@@ -50,6 +50,7 @@ impl Mutation<SecurityFeature> for wire::UpdateSecuritySettingsRequest {
             settings.enforced_rules.insert(rule);
         }
         settings.contained_max = self.max_contained.unwrap_or(settings.contained_max);
+        settings.deferred_audit_sync = self.deferred_audit_sync.unwrap_or(settings.deferred_audit_sync);
         if let Some(length) = &self.response_duration {
             settings.response_duration = parse_duration("response_duration", length)?;
         }
@@ -94,6 +95,7 @@ fn to_wire(state: &State) -> wire::SecuritySettings {
         response_duration: Some(duration(settings.response_duration)),
         learning_period: Some(duration(settings.learning_period)),
         disabled_rules: settings.disabled_rules.iter().map(|rule| format!("rules/{rule}")).collect(),
+        deferred_audit_sync: settings.deferred_audit_sync,
         etag: etag(state, state.security_settings_revision()),
     }
 }

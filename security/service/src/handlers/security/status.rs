@@ -1,11 +1,9 @@
 //! `GetSecurityStatus`: the seven security metrics and the health of the detector, which only the leader has.
 
 use audit::Detail;
-use kernel::node::unsealed::{StateView, UnsealedNode, no_leader};
-use kernel::pipeline::authn::Caller;
+use kernel::node::unsealed::{UnsealedNode, no_leader};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::relay::RelayedQuery;
-use kernel::pipeline::target::Target;
 use proto::security::v1 as wire;
 use types::{NodeId, Refusal};
 
@@ -21,10 +19,6 @@ impl RelayedQuery<SecurityFeature> for wire::GetSecurityStatusRequest {
 }
 
 impl Query<SecurityFeature> for wire::GetSecurityStatusRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::SecurityStatus, Detail), Refusal> {
         let progress = leader_progress(context.unsealed).await?;
         Ok((status::build(&context.state, progress), Detail::new()))

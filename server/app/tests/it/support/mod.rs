@@ -408,6 +408,19 @@ impl Cluster {
         (self.port_channel(index, port), format!("127.0.0.1:{port}"))
     }
 
+    /// Opens a TLS connection to a node's KMIP port as `identity`.
+    pub(crate) async fn connect_kmip(
+        &self,
+        index: usize,
+        identity: &Identity,
+    ) -> tokio_rustls::client::TlsStream<tokio::net::TcpStream> {
+        let verifier = PinnedServerVerifier::new(PinSet::new([self.api_endpoint(index).1]));
+        let tls = tls::client_config(identity, verifier).expect("build TLS config");
+        let tcp = tokio::net::TcpStream::connect(("127.0.0.1", self.nodes[index].ports[6])).await.expect("connect");
+        let name = "node".try_into().expect("valid server name");
+        tokio_rustls::TlsConnector::from(Arc::new(tls)).connect(name, tcp).await.expect("TLS handshake")
+    }
+
     fn port_channel(&self, index: usize, port: u16) -> Channel {
         let address = Address::parse(&format!("127.0.0.1:{port}")).expect("parse address");
         let verifier = PinnedServerVerifier::new(PinSet::new([self.api_endpoint(index).1]));

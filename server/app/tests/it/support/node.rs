@@ -48,7 +48,7 @@ impl Drop for Node {
 
 impl Node {
     pub(super) fn new(dir: PathBuf, seal: SealKind) -> Self {
-        let ports = (0..6).map(|_| unused_port()).collect();
+        let ports = (0..7).map(|_| unused_port()).collect();
         let backup = BackupSettings::default();
         let peer_ip = [127, 0, 0, 1];
         Self {
@@ -95,6 +95,7 @@ impl Node {
         settings.health.listen = listen(self.ports[2]);
         settings.vault.listen = listen(self.ports[4]);
         settings.aws.listen = listen(self.ports[5]);
+        settings.kmip.listen = listen(self.ports[6]);
         settings.seal.kind = Some(self.seal);
         settings.audit.reserve_bytes = Some(1024 * 1024);
         settings.audit.archive = self.archive.clone();

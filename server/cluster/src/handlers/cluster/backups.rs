@@ -5,11 +5,10 @@ use std::io::Write;
 use std::sync::Arc;
 
 use ::audit::{Detail, Outcome};
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::UnsealedNode;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query;
 use kernel::pipeline::query::{Consistency, Query};
-use kernel::pipeline::target::Target;
 use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::cluster::v1 as wire;
@@ -35,10 +34,6 @@ impl Query<ClusterFeature, ServerStreaming> for wire::CreateBackupRequest {
     // safe because the backup is encrypted.
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let unsealed = context.node.unsealed()?;
@@ -138,10 +133,6 @@ impl Write for ChunkWriter {
 
 impl Query<ClusterFeature> for wire::ListBackupsRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListBackupsResponse, Detail), Refusal> {
         let settings = &context.node.config.backup;

@@ -1,27 +1,20 @@
 //! `ClusterService`: listing and revoking join tokens, and choosing the seal type of a joining node.
 
 use audit::Detail;
-use kernel::node::unsealed::StateView;
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::Query;
-use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::cluster::v1 as wire;
 use state::rows::Token;
-use state::{Command, JoinKind, JoinTokenCommand, Reply, SealKind, State};
+use state::{Command, JoinKind, JoinTokenCommand, SealKind, State};
 use types::{Reason, Refusal, TokenId};
 
 use crate::ClusterFeature;
 
 impl Query<ClusterFeature> for wire::ListJoinTokensRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(
         self,
         context: &query::QueryContext<'_>,
@@ -40,10 +33,6 @@ impl Query<ClusterFeature> for wire::ListJoinTokensRequest {
 impl Mutation<ClusterFeature> for wire::RevokeJoinTokenRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         // The value is not repeated in the error: it may be the secret token, passed by mistake.
         let id = self.name.strip_prefix("tokens/").and_then(TokenId::from_hex).ok_or_else(|| {
@@ -51,14 +40,6 @@ impl Mutation<ClusterFeature> for wire::RevokeJoinTokenRequest {
             Refusal::new(Reason::InvalidArgument, text)
         })?;
         Ok(Command::JoinToken(JoinTokenCommand::Revoke { id }))
-    }
-
-    fn response(
-        &self,
-        _context: &mutation::MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::RevokeJoinTokenResponse, Refusal> {
-        Ok(wire::RevokeJoinTokenResponse {})
     }
 }
 

@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use audit::Detail;
 use kernel::node::Node;
-use kernel::node::unsealed::{StateView, UnsealedNode, no_leader};
-use kernel::pipeline::authn::Caller;
+use kernel::node::unsealed::{UnsealedNode, no_leader};
 use kernel::pipeline::query;
 use kernel::pipeline::query::{Consistency, Query};
 use kernel::pipeline::relay::RelayedQuery;
-use kernel::pipeline::target::Target;
 use proto::cluster::v1 as wire;
 use types::{NodeId, Reason, Refusal, ResourceKind};
 
@@ -28,10 +26,6 @@ impl Query<ClusterFeature> for wire::TransferLeaderRequest {
     /// Local state is enough, because the request is relayed to the leader, whose state is current.
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(
         self,
@@ -69,10 +63,6 @@ impl RelayedQuery<ClusterFeature> for wire::DrainNodeRequest {
 impl Query<ClusterFeature> for wire::DrainNodeRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::DrainNodeResponse, Detail), Refusal> {
         let (node, unsealed, id) = (context.node, context.unsealed, NodeId(self.node));

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use kernel::node::Node;
 use kernel::node::unsealed::{ProposalError, UnsealedNode};
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
-use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::cluster::v1 as wire;
 use state::{ClusterCommand, Command, NodeCommand, Reply};
@@ -21,10 +19,6 @@ use crate::peers::{close_audit_log, hello};
 
 impl Mutation<ClusterFeature> for wire::RemoveNodeRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     /// `prepare` stops the node from serving, so approvals must be checked before it runs.
     fn placeholder_prepared(&self) -> Option<Prepared> {
@@ -80,10 +74,6 @@ impl Mutation<ClusterFeature> for wire::RemoveNodeRequest {
             compromised: self.compromised,
         }))
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::RemoveNodeResponse, Refusal> {
-        Ok(wire::RemoveNodeResponse {})
-    }
 }
 
 /// Checks that a majority of the remaining voters is up. Otherwise the cluster could commit nothing after the removal.
@@ -109,25 +99,13 @@ async fn check_majority(node: &Node, unsealed: &UnsealedNode, removed: NodeId) -
 impl Mutation<ClusterFeature> for wire::PromoteNodeRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::Node(NodeCommand::Promote { node: NodeId(self.node) }))
-    }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::PromoteNodeResponse, Refusal> {
-        Ok(wire::PromoteNodeResponse {})
     }
 }
 
 impl Mutation<ClusterFeature> for wire::UpgradeRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let newest_supported = || {

@@ -35,10 +35,6 @@ use crate::health::{self, NodeProbe};
 impl Mutation<ClusterFeature> for wire::CreateJoinTokenRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         // A token is valid only while its creator is, and the state can tell that only for a break-glass admin.
         context.state.check_break_glass_admin(&context.caller.principal, "create a join token")?;
@@ -144,10 +140,6 @@ impl Mutation<ClusterFeature> for wire::RedeemNodeTokenRequest {
         authenticate_join_token(state, proof, &self.token)
     }
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let token = parse_join_token(&self.token)?;
         let spki = context
@@ -203,10 +195,6 @@ const WHO_AM_I_BINDINGS_MAX: usize = 100;
 impl Query<ClusterFeature> for wire::WhoAmIRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
 
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::WhoAmIResponse, Detail), Refusal> {
         let principal = &context.caller.principal;
         let expires = match principal {
@@ -245,10 +233,6 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
     /// Local, because status is needed most when there is no quorum.
     const CONSISTENCY: Consistency = Consistency::Local;
 
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ClusterStatus, Detail), Refusal> {
         let probes = health::probe_nodes(context.node, context.unsealed, &context.state).await;
         let raft = context.unsealed.raft.status();
@@ -274,6 +258,9 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             warnings.extend(state.external_sync_warning(kernel::node::unsealed::effective_time(&state)));
             warnings.extend(state.clock_offset().map(kernel::node::node_clock::majority_problem));
             warnings.extend(state.quarantine_warning());
+            if state.defers_audit_sync() {
+                warnings.push("`deferred_audit_sync` is on, so a power cut can lose the last audit records".to_owned());
+            }
             warnings.extend(state.svid_root_warnings());
             if let Some(newest) = state.max_supported_version().filter(|newest| *newest > state.version()) {
                 warnings.push(format!(

@@ -7,13 +7,10 @@ use audit::Detail;
 use audit::note::NoteSigner;
 use kernel::common::errors::internal;
 use kernel::node::Node;
-use kernel::node::unsealed::StateView;
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::context::{RequestContext, Response};
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::operation::CustomRequest;
 use kernel::pipeline::query::{Query, QueryContext};
-use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use kernel::wire::time::timestamp;
 use proto::cluster::v1 as wire;
@@ -29,10 +26,6 @@ const KEYS_LISTED_MAX: usize = 100;
 impl Mutation<ClusterFeature> for wire::StartRecoveryRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(CompromiseCommand::Start.into())
     }
@@ -45,10 +38,6 @@ impl Mutation<ClusterFeature> for wire::StartRecoveryRequest {
 impl Mutation<ClusterFeature> for wire::FinishRecoveryRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(CompromiseCommand::Finish { force: self.force }.into())
     }
@@ -59,10 +48,6 @@ impl Mutation<ClusterFeature> for wire::FinishRecoveryRequest {
 }
 
 impl Query<ClusterFeature> for wire::GetRecoveryRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let state = context.state.clone();
         // This reads every key.
@@ -155,6 +140,7 @@ fn progress_with_exposure(state: &State) -> wire::CompromiseRecovery {
 fn key_action(state: &State, namespace: &NamespaceName, key: &kms::Key) -> Option<&'static str> {
     let is_in_service = key.check_usable().is_ok() && state.check_usable(namespace).is_ok();
     match state.manual_rotation_reason(key) {
+        Some(ManualRotation::Kmip) => Some("have its KMIP client move to a new key, and destroy this one"),
         _ if key.next_version().is_err() => Some("it has no room for another version: move to a new key"),
         Some(ManualRotation::Masking) => Some("rotate it, then run `chancery privacy remask` on the masked data"),
         Some(ManualRotation::Imported) => Some("rotate its wrapping key, then import new material"),

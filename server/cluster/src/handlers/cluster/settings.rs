@@ -1,8 +1,6 @@
 //! Handlers for the cluster-wide lease, limits and time. The RPCs belong to `ClusterService` in `cluster.rs`.
 
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
-use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use kernel::wire::time;
 use proto::cluster::v1 as wire;
@@ -13,10 +11,6 @@ use crate::ClusterFeature;
 
 impl Mutation<ClusterFeature> for wire::SetLeaseRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let lease = self.lease_duration.as_ref().ok_or_else(|| {
@@ -39,10 +33,6 @@ impl Mutation<ClusterFeature> for wire::SetLeaseRequest {
 
 impl Mutation<ClusterFeature> for wire::SetLimitsRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let counts = self.max_agents.or(self.max_entries).or(self.max_bindings).or(self.max_namespace_bindings);
@@ -67,10 +57,6 @@ impl Mutation<ClusterFeature> for wire::SetLimitsRequest {
 impl Mutation<ClusterFeature> for wire::ResetTimeRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         if !self.force {
             context.state.check_reset_is_plausible()?;
@@ -89,10 +75,6 @@ impl Mutation<ClusterFeature> for wire::ConfirmTimeRequest {
     /// The clocks' time differs in each request, so an approval cannot name it. That is also true of `ResetTime`.
     fn redacted(self) -> Self {
         Self { to_time: None, ..self }
-    }
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {

@@ -6,7 +6,6 @@
 use kernel::node::unsealed::effective_time;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext, encode_for_approval};
-use kernel::pipeline::target::Target;
 use kernel::pipeline::{approval, query};
 use kernel::request_fields;
 use proto::cluster::v1 as wire;
@@ -58,10 +57,6 @@ impl Mutation<ClusterFeature> for wire::AddSealRequest {
         without_passphrase(&self)
     }
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         consume_approval_command(context, self.clone())
     }
@@ -74,10 +69,6 @@ impl Mutation<ClusterFeature> for wire::AddSealRequest {
 impl Mutation<ClusterFeature> for wire::DeleteSealRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         consume_approval_command(context, self.clone())
     }
@@ -89,10 +80,6 @@ impl Mutation<ClusterFeature> for wire::DeleteSealRequest {
 
 impl Mutation<ClusterFeature> for wire::SealRequest {
     request_fields!();
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         consume_approval_command(context, self.clone())

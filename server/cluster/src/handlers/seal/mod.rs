@@ -15,13 +15,10 @@ use std::time::Instant;
 use audit::Detail;
 use config::SealKind;
 use kernel::common::node_file::pending_seal;
-use kernel::node::unsealed::StateView;
 use kernel::node::{Node, Phase};
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::context::{RequestContext, Response};
 use kernel::pipeline::operation::CustomRequest;
 use kernel::pipeline::query::{Consistency, Query};
-use kernel::pipeline::target::Target;
 use kernel::pipeline::{query, run_to_completion};
 use proto::cluster::v1 as wire;
 use types::{Action, Principal, Reason, Refusal};
@@ -232,10 +229,6 @@ impl Query<ClusterFeature> for wire::SealRequest {
     /// A partitioned node must remain sealable, so this needs no lease, and needs a quorum only to consume an approval.
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
         let node = super::seal::slots::addressed_node(context.unsealed, self.node)?;

@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use kernel::node::Node;
 use kernel::node::unsealed::{ProposalError, UnsealedNode};
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
-use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use kernel::wire::time;
 use proto::cluster::v1 as wire;
@@ -20,10 +18,6 @@ use crate::peers::hello;
 impl Mutation<ClusterFeature> for wire::SetPeerUnsealRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::PeerUnseal(PeerUnsealCommand::SetEnabled { enabled: self.enabled }))
     }
@@ -35,10 +29,6 @@ impl Mutation<ClusterFeature> for wire::SetPeerUnsealRequest {
 
 impl Mutation<ClusterFeature> for wire::ApproveUnsealRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     /// Refuses the approval if the node is already unsealed. The replicated state does not track this, so the node is
     /// queried. The check misses a node that responds too slowly or runs at another address.
@@ -67,19 +57,7 @@ impl Mutation<ClusterFeature> for wire::ApproveUnsealRequest {
 impl Mutation<ClusterFeature> for wire::CancelUnsealGrantRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node: NodeId(self.node) }))
-    }
-
-    fn response(
-        &self,
-        _context: &MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::CancelUnsealGrantResponse, Refusal> {
-        Ok(wire::CancelUnsealGrantResponse {})
     }
 }

@@ -2,11 +2,8 @@
 //! replicated state; the nodes then perform the rotation in the background.
 
 use audit::Detail;
-use kernel::node::unsealed::StateView;
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::Query;
-use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::time;
@@ -19,10 +16,6 @@ use crate::seal::ShamirParams;
 
 impl Mutation<ClusterFeature> for wire::RotateRootKeyRequest {
     request_fields!(dry);
-
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let quorum = self.shamir.as_ref().map(ShamirParams::from_wire).transpose()?;
@@ -39,10 +32,6 @@ impl Mutation<ClusterFeature> for wire::RotateRootKeyRequest {
 impl Mutation<ClusterFeature> for wire::CancelRootKeyRotationRequest {
     request_fields!(dry);
 
-    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::RootKey(RootKeyCommand::CancelRotation))
     }
@@ -53,10 +42,6 @@ impl Mutation<ClusterFeature> for wire::CancelRootKeyRotationRequest {
 }
 
 impl Query<ClusterFeature> for wire::GetRootKeyRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::RootKey, Detail), Refusal> {
         Ok((root_key_status(&context.state), Detail::new()))
     }

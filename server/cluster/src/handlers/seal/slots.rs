@@ -3,11 +3,9 @@
 
 use audit::Detail;
 use crypto::SecretBytes;
-use kernel::node::unsealed::{StateView, UnsealedNode};
-use kernel::pipeline::authn::Caller;
+use kernel::node::unsealed::UnsealedNode;
 use kernel::pipeline::query;
 use kernel::pipeline::query::{Consistency, Query};
-use kernel::pipeline::target::Target;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::add_seal_request::Seal;
 use state::{Command, NodeChange, NodeCommand};
@@ -23,10 +21,6 @@ impl Query<ClusterFeature> for wire::AddSealRequest {
     /// Authorization needs a linearizable read, because the new seal can unseal the node permanently.
     const CONSISTENCY: Consistency = Consistency::Linearizable;
     const REQUIRES_LEASE: bool = false;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
         let request = parse_request_id(&self.request_id)?;
@@ -65,10 +59,6 @@ impl Query<ClusterFeature> for wire::DeleteSealRequest {
     /// Linearizable, as for `AddSeal`.
     const CONSISTENCY: Consistency = Consistency::Linearizable;
     const REQUIRES_LEASE: bool = false;
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
         parse_request_id(&self.request_id)?;

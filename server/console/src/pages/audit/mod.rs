@@ -73,6 +73,7 @@ async fn results(context: &Context) -> Result<Vec<Part>, Failure> {
             "unknown_tail" => {
                 format!("any records of {} from {} on (the log's end is unknown)", gap.log, gap.start_index)
             }
+            "unsynced" => format!("any unsynced records of {} before {} (power cut)", gap.log, gap.start_index),
             cause => format!("{} from {} to {} ({})", gap.log, gap.start_index, gap.end_index, cause.replace('_', " ")),
         });
         let more = if response.gaps.len() > GAPS_SHOWN { ", and more" } else { "" };

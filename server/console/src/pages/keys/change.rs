@@ -120,7 +120,8 @@ async fn change_key(context: &Context, action: Action) -> Result<String, Failure
     }
 }
 
-/// Returns all algorithms, starting with the default.
+/// Returns the algorithms of the keys that the form can create, starting with the default.
 fn algorithms() -> impl Iterator<Item = Algorithm> {
-    (1_i32..).map_while(|number| Algorithm::try_from(number).ok())
+    let all = (1_i32..).map_while(|number| Algorithm::try_from(number).ok());
+    all.filter(|algorithm| !matches!(algorithm, Algorithm::KmipAes | Algorithm::KmipSecretData))
 }

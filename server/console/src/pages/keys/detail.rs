@@ -30,12 +30,13 @@ pub(crate) async fn show(context: Context) -> Response {
     };
     let audit = Link::new("View audit records", url(AUDIT.path, &[("ns", namespace), ("resource", name.as_str())]));
     let may_try = key.enabled && trial::actions(&key).is_some_and(|actions| actions.into_iter().any(allows));
+    let may_rotate = !key.rotation_paused && key.kmip.is_none();
     let page = Page::detail(KEYS, title, &name)
         .actions(may_try.then(|| Link::new("Try it", format!("{}/try", href(&name)))))
         .actions(context.access.allows(Action::SearchRecords, namespace).then_some(audit))
         .actions(change(Action::DisableKey, "Disable", "disable").filter(|_| key.enabled))
         .actions(change(Action::EnableKey, "Enable", "enable").filter(|_| !key.enabled))
-        .actions(change(Action::RotateKey, "Rotate", "rotate").filter(|_| !key.rotation_paused).map(Link::primary))
+        .actions(change(Action::RotateKey, "Rotate", "rotate").filter(|_| may_rotate).map(Link::primary))
         .section(Section::new("Details", details(&key)).half().live());
     let access = review::section(&context, namespace, &name, "").await;
     let budgets = budgets(&context, name.clone()).await;
@@ -73,9 +74,16 @@ fn details(key: &Key) -> Vec<Part> {
         Derivation::Derived => "A key for each context",
         Derivation::Convergent => "A key for each context, with convergent encryption",
     };
+    let kmip = key.kmip.clone().unwrap_or_default();
+    let length = if kmip.length_bits > 0 { format!("{} bits", kmip.length_bits) } else { String::new() };
     let mut parts = vec![Part::facts([
         ("State", state(key)),
         ("Algorithm", Cell::name(algorithm_name(key.algorithm()))),
+        ("Length", Cell::text(length)),
+        ("KMIP client", Cell::name(kmip.owner)),
+        ("KMIP identifier", Cell::name(kmip.identifier)),
+        ("KMIP names", Cell::name(kmip.names.join(", "))),
+        ("KMIP state", Cell::text(capitalize(&kmip.state))),
         ("Description", Cell::text(&key.description)),
         ("Vault name", Cell::name(&key.vault_name)),
         ("Derivation", Cell::text(derivation)),
@@ -93,7 +101,7 @@ fn details(key: &Key) -> Vec<Part> {
         ("Created", Cell::time(key.create_time)),
         ("Destruction", Cell::time(key.destroy_time.or(key.scheduled_destroy_time))),
         ("Deletion protection", yes_or_no(key.deletion_protection)),
-        ("Exportable", yes_or_no(key.exportable)),
+        ("Exportable", if key.kmip.is_some() { Cell::text("Only through KMIP") } else { yes_or_no(key.exportable) }),
         ("Key ID", Cell::name(&key.key_id)),
         ("AWS ARN", Cell::name(&key.aws_arn)),
     ])];

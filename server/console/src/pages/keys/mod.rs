@@ -11,14 +11,17 @@ use types::{Action, KeyName};
 use super::context::{Context, url};
 use super::layout::Page;
 use super::navigation::{KEYS, parent};
-use super::paging::{Listing, PAGE_SIZE, no_matches, search_filter};
+use super::paging::{Listing, PAGE_SIZE, no_matches, quote, search_filter};
 use super::view::{Cell, Field, Form, Link, Part, Section, Tone, enum_name, short_name};
 
 pub(crate) async fn list(context: Context) -> Response {
     let context = &context;
     let (namespace, search) = (KEYS.namespace(context), context.param("q"));
     let fetch = Listing::fetch(context, |page_token| {
-        let filter = search_filter("name", &format!("namespaces/{namespace}/keys/"), search);
+        let mut filter = search_filter("name", &format!("namespaces/{namespace}/keys/"), search);
+        if filter != search {
+            filter = format!("{filter} OR kmip.names:{0} OR kmip.identifier = {0}", quote(search));
+        }
         let request = ListKeysRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter };
         async move {
             let list = context.call(request).await?;
@@ -65,7 +68,7 @@ fn aws_account(key: &Key) -> Option<&str> {
 fn table(keys: &[Key]) -> Part {
     let rows = keys.iter().map(|key| {
         [
-            Cell::text(short_name(&key.name)).link(href(&key.name)).note(&key.vault_name),
+            Cell::text(short_name(&key.name)).link(href(&key.name)).note(other_name(key)),
             state(key),
             Cell::name(algorithm_name(key.algorithm())),
             Cell::number(u64::from(key.primary_version)),
@@ -74,6 +77,13 @@ fn table(keys: &[Key]) -> Part {
         ]
     });
     Part::table("Keys", ["Name", "State", "Algorithm", "Primary version", "Next rotation", "Labels"], rows)
+}
+
+/// Returns how the clients of Vault or KMIP know the key, or an empty string.
+fn other_name(key: &Key) -> String {
+    let Some(object) = &key.kmip else { return key.vault_name.clone() };
+    let name = object.names.first().or(Some(&object.identifier).filter(|id| *id != short_name(&key.name)));
+    format!("{} of {}", name.map_or("Unnamed object", String::as_str), short_name(&object.owner))
 }
 
 fn state(key: &Key) -> Cell {
@@ -85,6 +95,13 @@ fn state(key: &Key) -> Cell {
         Cell::badge(Tone::Warning, "disabled")
     } else if key.protection_pending {
         Cell::badge(Tone::Warning, "waiting for backup")
+    } else if let Some(object) = key.kmip.as_ref().filter(|_| key.primary_state() == VersionState::Enabled) {
+        let tone = match object.state.as_str() {
+            "active" => Tone::Good,
+            "pre-active" => Tone::Info,
+            _ => Tone::Warning,
+        };
+        Cell::badge(tone, &object.state)
     } else if key.primary_state() == VersionState::Enabled {
         Cell::badge(Tone::Good, "enabled")
     } else {

@@ -146,8 +146,11 @@ pub trait Mutation<F>:
         None
     }
 
-    /// Returns the resource that the request acts on.
-    fn target(&self, caller: &Caller) -> Result<Target, Refusal>;
+    /// Returns the resource that the request acts on. The default is the cluster, on which policies permit an action
+    /// only if its `on` in `actions.toml` lists `Cluster`.
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
 
     /// Returns the settings that the request would leave on its target, for policies to check. Malformed fields are left
     /// out, because [`Mutation::command`] rejects them.
@@ -221,8 +224,10 @@ pub trait Mutation<F>:
     /// Builds the command, generating IDs and wrapping key material. May be called again with a newer state.
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal>;
 
-    /// Builds the response from the state after the change.
-    fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<Self::Output, Refusal>;
+    /// Builds the response from the state after the change. The default is for a response without fields.
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        Ok(Default::default())
+    }
 }
 
 /// Runs a mutation through the request pipeline, for a front end or handler that has the decoded message.

@@ -67,10 +67,6 @@ impl Query<()> for wire::ValidatePlanRequest {
         cost(&self.steps)
     }
 
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ValidatePlanResponse, Detail), Refusal> {
         let (state, now) = (&context.state, effective_time(&context.state));
         let validator = Validator { node: context.node, unsealed: context.unsealed, state, caller: context.caller };

@@ -184,7 +184,9 @@ impl<'a> Admitted<'a> {
     /// Must run before IDs are generated or etags are compared. Otherwise the first attempt's own changes would make
     /// the retry fail.
     async fn replay(self) -> Result<Option<Outcome>, ProposalError> {
-        if self.message.validate_only() {
+        // Few requests are retries, and the lookup costs far less than authorization.
+        let is_known = self.unsealed.state().idempotency_record(&self.caller.principal, self.key.id).is_some();
+        if self.message.validate_only() || !is_known {
             return Ok(None);
         }
         let Some(record) = self.authorize().ok().and_then(Authorized::idempotency_record) else { return Ok(None) };
@@ -259,7 +261,7 @@ impl<'a> Authorized<'a> {
                 source: caller.source,
                 front_end: Some(caller.front_end),
                 credential: caller.credential.clone(),
-                decision: caller.add_route(authorization.detail),
+                decision: caller.add_certificate(caller.add_route(authorization.detail)),
                 is_delegated: authorization.is_delegated,
                 is_deployer,
             },

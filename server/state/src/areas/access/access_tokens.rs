@@ -6,8 +6,9 @@
 use ca::{AuthorityState, Serial};
 use types::limits::{
     ACCESS_TOKEN_RETENTION, ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX,
-    ACCESS_TOKENS_PER_TENANT_MAX, LOGIN_LINK_TTL, LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX, LOGIN_TTL_MAX,
-    LOGINS_PER_USER_MAX, RENEWABLE_TOKENS_MAX, SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_PROVIDER_MAX,
+    ACCESS_TOKENS_PER_TENANT_MAX, CLIENT_CERTIFICATE_TTL_MAX, LOGIN_LINK_TTL, LOGIN_ROLE_TTL_MAX,
+    LOGIN_SECRETS_PER_ROLE_MAX, LOGIN_TTL_MAX, LOGINS_PER_USER_MAX, RENEWABLE_TOKENS_MAX, SCIM_TOKEN_TTL_MAX,
+    SCIM_TOKENS_PER_PROVIDER_MAX,
 };
 use types::{
     Action, Authentication, Millis, Principal, Reason, Refusal, ResourceKind, Revision, SpiffeId, Time, TokenId,
@@ -39,7 +40,9 @@ pub(crate) fn describe(command: &AccessTokenCommand) -> Description<'_> {
                 }),
                 AccessTokenKind::Scim => create(Action::CreateScimToken),
                 AccessTokenKind::RoleLogin => create(Action::LoginWithRole),
-                AccessTokenKind::SecretId | AccessTokenKind::FixedToken => create(Action::CreateLoginSecret),
+                AccessTokenKind::SecretId | AccessTokenKind::FixedToken | AccessTokenKind::Certificate => {
+                    create(Action::CreateLoginSecret)
+                }
             }
         }
         AccessTokenCommand::CreateLink { id, .. } => description(Action::CreateLoginLink, id, Impact::GROWS),
@@ -238,6 +241,9 @@ impl State {
                 Err(CredentialError::Expired) => Some("expired"),
                 Ok(_) | Err(CredentialError::Revoked | CredentialError::Unknown) => Some("revoked"),
             },
+            (_, TokenOrigin::Svid { serial: Some(svid), .. }) if self.is_svid_revoked_by_response(svid) => {
+                Some("revoked")
+            }
             (Principal::Workload(id), TokenOrigin::Svid { serial, authority }) => {
                 let authority = self.authority(authority);
                 let is_trusted =
@@ -253,7 +259,10 @@ impl State {
             (_, TokenOrigin::SecretIdLogin(id)) if self.access_token(id).is_none() => Some("revoked"),
             (
                 Principal::Workload(id),
-                TokenOrigin::FixedToken | TokenOrigin::SecretId { .. } | TokenOrigin::SecretIdLogin(_),
+                TokenOrigin::FixedToken
+                | TokenOrigin::Certificate
+                | TokenOrigin::SecretId { .. }
+                | TokenOrigin::SecretIdLogin(_),
             ) => self.login_role_rejection(principal, id),
             (Principal::Workload(id), TokenOrigin::JwtLogin { user, authentication }) => {
                 let user = Principal::User(user.clone());
@@ -278,22 +287,25 @@ impl State {
             AccessTokenKind::Scim => ("SCIM token", SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_PROVIDER_MAX),
             AccessTokenKind::SecretId => ("secret ID", LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX),
             AccessTokenKind::FixedToken => ("fixed token", LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX),
+            AccessTokenKind::Certificate => ("certificate", CLIENT_CERTIFICATE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX),
             AccessTokenKind::RoleLogin => return refuse(Reason::InvalidArgument, "a role's login must be renewable"),
         };
         checks::deadline(&format!("the {what}"), grant.expires, now, max_ttl)?;
         let is_replaced = |id: &TokenId, row: &AccessToken| self.is_replaced_by(grant, *id, row, now);
-        if kind == AccessTokenKind::SecretId && self.access_token(id).is_some_and(|row| !is_replaced(id, row)) {
-            let message = format!(
-                "this secret ID was already imported as accessTokens/{id}: if that was revoked, create a new one"
-            );
+        let can_repeat = matches!(kind, AccessTokenKind::SecretId | AccessTokenKind::Certificate);
+        if can_repeat && self.access_token(id).is_some_and(|row| !is_replaced(id, row)) {
+            let message =
+                format!("this {what} was already imported as accessTokens/{id}: if that was revoked, create a new one");
             return refuse(Reason::AlreadyExists, message);
         }
         let is_valid = match kind {
             // An admin replaces a stolen secret while its workload is quarantined.
-            AccessTokenKind::SecretId | AccessTokenKind::FixedToken => self.login_role_of(&grant.principal).is_some(),
+            AccessTokenKind::SecretId | AccessTokenKind::FixedToken | AccessTokenKind::Certificate => {
+                self.login_role_of(&grant.principal).is_some()
+            }
             _ => self.grant_rejection(grant, now).is_none(),
         };
-        if (kind != AccessTokenKind::SecretId && self.access_token_table().contains(id)) || !is_valid {
+        if (!can_repeat && self.access_token_table().contains(id)) || !is_valid {
             let message =
                 format!("the credential for this {what} was already used or is no longer valid: get a new one");
             return refuse(Reason::TokenRejected, message);
@@ -357,7 +369,9 @@ fn remove_replaced(ctx: &mut ApplyContext<'_>, new: &TokenGrant) {
 
 /// Stores a periodic secret ID or fixed token. It has the same limits as one that is not periodic.
 fn create_periodic(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, renewal: Renewal) -> HandlerResult {
-    if grant.kind() == AccessTokenKind::Scim || renewal.max_expires != Time::NEVER {
+    if matches!(grant.kind(), AccessTokenKind::Scim | AccessTokenKind::Certificate)
+        || renewal.max_expires != Time::NEVER
+    {
         return refuse(Reason::InvalidArgument, "only a periodic secret ID or fixed token can be renewable");
     }
     checks::deadline("a period", renewal.last.after(renewal.ttl), renewal.last, LOGIN_ROLE_TTL_MAX)?;

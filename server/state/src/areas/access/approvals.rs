@@ -34,10 +34,11 @@ const GOVERNING_ACTIONS: [Action; 8] = [
 ];
 
 /// The actions that are often approved many at a time, and whose calls do not change what the others mean.
-const BATCH_ACTIONS: [Action; 11] = [
+const BATCH_ACTIONS: [Action; 12] = [
     Action::CreateJoinToken,
     Action::ImportKey,
     Action::ImportKeyVersion,
+    Action::ImportKmipObject,
     Action::ExportKeyVersion,
     Action::RotateKey,
     Action::EnableKey,

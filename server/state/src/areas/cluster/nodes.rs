@@ -11,13 +11,13 @@ use crate::areas::access::join_tokens;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::identity::authorities::{self, DeactivationReason};
-use crate::areas::keys::erasure;
+use crate::areas::keys::{activity, erasure};
 use crate::areas::seal::peer_unseal;
 use crate::areas::values::Values;
 use crate::areas::{audit_logs, checks, compromise, protection};
 use crate::model::{
-    ActivityCoverage, CloseCause, JoinKind, Node, NodeChange, NodeCommand, NodeInfo, NodeReport, Placement,
-    RemovedNode, Reply, Report, SealKind,
+    CloseCause, JoinKind, Node, NodeChange, NodeCommand, NodeInfo, NodeReport, Placement, RemovedNode, Reply, Report,
+    SealKind,
 };
 
 pub(crate) fn describe(command: &NodeCommand) -> Description<'_> {
@@ -288,10 +288,7 @@ pub(crate) fn remove(
 
     let all_uses_counted = audit_complete && ctx.state.next_uncounted_record(node) >= committed_size;
     if !all_uses_counted {
-        // Some of the node's key uses were never counted, and it can serve more requests until its lease expires. Usage
-        // data is therefore complete only from that expiry on.
-        let since = ctx.now.after(ctx.state.longest_lease()).max(ctx.state.uses_complete_since());
-        ctx.state.put_activity_coverage(ActivityCoverage { since });
+        activity::mark_incomplete(ctx);
     }
     ctx.audit_text("uses", if all_uses_counted { "all counted" } else { "not all counted" });
     ctx.state.put_revoked_spki(row.info.spki, Principal::Node(node));

@@ -24,6 +24,8 @@ pub enum ManualRotation {
     Imported,
     /// It is asymmetric and has never been set to rotate, so others may have pinned its public key.
     PinnedPublicKey,
+    /// It holds a KMIP object, which only its client can replace.
+    Kmip,
 }
 
 impl State {
@@ -47,7 +49,9 @@ impl State {
     #[must_use]
     pub fn manual_rotation_reason(&self, key: &Key) -> Option<ManualRotation> {
         let primary = self.key_version(&key.id, key.primary)?;
-        if key.masking.is_some() || key.derivation() == kms::vault::Derivation::Convergent {
+        if key.kmip.is_some() {
+            Some(ManualRotation::Kmip)
+        } else if key.masking.is_some() || key.derivation() == kms::vault::Derivation::Convergent {
             Some(ManualRotation::Masking)
         } else if key.rotation.is_some() || !key.usage.rotate_after.is_unlimited() {
             None

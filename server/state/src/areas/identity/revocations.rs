@@ -181,15 +181,15 @@ impl State {
     #[must_use]
     pub fn trust_changed_since(&self, snapshot: &DeliverySnapshot) -> bool {
         let DeliverySnapshot { revocations, federations, responses, path_prefixes, .. } = snapshot;
-        let have_quarantines_changed = || {
-            self.response_table().changes_since(responses).any(|(_, old, new)| {
-                old.and_then(Response::quarantined_workload) != new.and_then(Response::quarantined_workload)
-            })
+        let have_responses_changed = || {
+            let mut changes = self.response_table().changes_since(responses);
+            changes
+                .any(|(_, old, new)| old.and_then(Response::withdrawn_svids) != new.and_then(Response::withdrawn_svids))
         };
         self.revocation_table().sum() != revocations.sum()
             || self.path_prefixes() != path_prefixes
             || self.federation_table().sum() != federations.sum()
-            || (self.response_table().sum() != responses.sum() && have_quarantines_changed())
+            || (self.response_table().sum() != responses.sum() && have_responses_changed())
     }
 }
 

@@ -8,7 +8,7 @@ use types::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX, USAGE_REPORT_VERSIONS_MAX
 use types::{KeyId, KeyName, NodeId, Reason, Refusal, ResourceKind, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::model::{ActivityCursor, LastUse, Node, Reply};
+use crate::model::{ActivityCoverage, ActivityCursor, LastUse, Node, Reply};
 use crate::store::State;
 
 /// A period in which no node used a key version.
@@ -159,6 +159,13 @@ pub(crate) fn count_uses(
     Ok(Reply::Done)
 }
 
+/// Records that some of a node's key uses will never be counted. The node can have served requests until its lease
+/// expires, so usage data is complete only from then on.
+pub(crate) fn mark_incomplete(ctx: &mut ApplyContext<'_>) {
+    let since = ctx.now.after(ctx.state.longest_lease()).max(ctx.state.uses_complete_since());
+    ctx.state.put_activity_coverage(ActivityCoverage { since });
+}
+
 /// Checks that none of the given key versions is still in use, unless `force` is set.
 ///
 /// # Errors
@@ -186,6 +193,7 @@ fn in_use_message(name: &KeyName, purpose: Purpose, number: u32, activity: &Vers
         activity;
     let impact = match purpose {
         Purpose::EncryptDecrypt | Purpose::AsymmetricDecrypt => "data encrypted with it could no longer be decrypted",
+        Purpose::Kmip => "its client could no longer read the data that it protects",
         Purpose::Mac => "its MACs could no longer be verified",
         Purpose::SignVerify => "it could no longer sign",
         Purpose::Import => "material wrapped with it could no longer be imported",

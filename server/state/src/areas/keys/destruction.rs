@@ -318,6 +318,12 @@ pub(crate) fn restore(
             {
                 ctx.audit_text_change("vault_name", &lost.path, "");
             }
+            if let Some(object) = &mut key.kmip {
+                let lost = ctx.state.taken_kmip_names(namespace, object);
+                object.remove(&lost);
+                let lost: Vec<String> = lost.iter().filter_map(kms::kmip::Attribute::name_value).collect();
+                ctx.audit_text_change("names", &lost.join(", "), "");
+            }
         }
         Some(number) => {
             let mut row = find_version(ctx, &key, number)?;

@@ -4,13 +4,14 @@ pub(crate) mod activity;
 pub(crate) mod aliases;
 pub(crate) mod destruction;
 pub(crate) mod erasure;
+mod kmip;
 pub(crate) mod lifecycle;
 pub(crate) mod rotation;
 pub(crate) mod usage;
 
 use std::ops::{Bound, RangeInclusive};
 
-use kms::{Origin, WrappedMaterial};
+use kms::{KeySettings, Origin, WrappedMaterial};
 use types::{Action, KeyId, KeyName, NamespaceName};
 
 use self::lifecycle::{NewKey, NewVersion};
@@ -22,6 +23,17 @@ use crate::store::State;
 
 pub(crate) fn describe(command: &KeyCommand) -> Description<'_> {
     match command {
+        KeyCommand::Create { namespace, name, settings: KeySettings { kmip: Some(object), .. }, .. } => {
+            let (action, impact) = kmip::describe_creation(object);
+            // A replacement was built from the old key, which must not have changed since.
+            let basis = object.replaces.as_ref().unwrap_or(name);
+            let revision = move |state: &State| state.key(namespace, basis).map(|key| key.revision);
+            Description::new(action, target(namespace, name, None).with_revision(revision), Actor::Caller, impact)
+        }
+        KeyCommand::ChangeKmip { namespace, name, change } => {
+            let (action, impact) = kmip::describe_change(change);
+            Description::new(action, target(namespace, name, None), Actor::Caller, impact)
+        }
         KeyCommand::Create { namespace, name, material, .. } => {
             let action = by_origin(material, Action::CreateKey, Action::ImportKey);
             Description::new(action, target(namespace, name, None), Actor::Caller, Impact::GROWS)
@@ -79,8 +91,13 @@ pub(crate) fn describe(command: &KeyCommand) -> Description<'_> {
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &KeyCommand) -> HandlerResult {
     match command {
         KeyCommand::Create { namespace, name, id, algorithm, settings, material } => {
-            lifecycle::create(ctx, namespace, name, NewKey { id: *id, algorithm: *algorithm, settings, material })
+            let new = NewKey { id: *id, algorithm: *algorithm, settings, material };
+            match &settings.kmip {
+                Some(object) => kmip::create(ctx, namespace, name, new, object),
+                None => lifecycle::create(ctx, namespace, name, new),
+            }
         }
+        KeyCommand::ChangeKmip { namespace, name, change } => kmip::change(ctx, namespace, name, change),
         KeyCommand::Import { namespace, name, id, algorithm, settings, versions } => {
             let material = lifecycle::first_material(versions)?;
             lifecycle::import(

@@ -29,7 +29,7 @@ pub(crate) fn describe(command: &UsageCommand) -> Description<'_> {
             let target = Target::namespace(&lease.namespace);
             Description::new(Action::LeaseUsage, target, Actor::Node(*node), Impact::GROWS)
         }
-        UsageCommand::PruneBudgets => {
+        UsageCommand::PruneBudgets | UsageCommand::ReturnBudget(..) => {
             Description::new(Action::LeaseUsage, Target::cluster(), Actor::AnyNode, Impact::NONE)
         }
     }
@@ -45,6 +45,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &UsageCommand) -> Handl
         }
         UsageCommand::LeaseBudget { node, lease } => budgets::lease(ctx, *node, lease),
         UsageCommand::PruneBudgets => budgets::prune(ctx),
+        UsageCommand::ReturnBudget(account, end, items) => budgets::take_back(ctx, account, *end, *items),
     }
 }
 

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use ca::RevocationTarget;
+use ca::{RevocationTarget, Serial};
+use types::credential::CredentialType::{self, JwtSvid, Svid};
 use types::detection::ResponseStep;
 use types::{AgentName, NamespaceName, Principal, Signals, SpiffeId, Time};
 
@@ -33,6 +34,12 @@ impl State {
         self.indexes().revoked_credentials.contains_key(credential)
     }
 
+    /// Like [`Self::is_revoked_by_response`], for the X.509-SVID or JWT-SVID with this serial number.
+    pub(crate) fn is_svid_revoked_by_response(&self, serial: &Serial) -> bool {
+        !self.indexes().revoked_credentials.is_empty()
+            && [Svid, JwtSvid].iter().any(|kind| self.is_revoked_by_response(&format!("{kind}:{}", serial.to_hex())))
+    }
+
     /// Whether a response quarantines the principal, so that all its credentials are rejected.
     #[must_use]
     pub fn is_quarantined_by_response(&self, principal: &Principal) -> bool {
@@ -55,12 +62,12 @@ impl State {
         !self.indexes().active_responses.is_empty() && self.is_quarantined_by_response(&Principal::Workload(id.clone()))
     }
 
-    /// Returns the workloads that responses quarantine in the namespaces that an agent delivers for.
+    /// Returns the workloads that responses quarantine, and the SVIDs that they revoke, in an agent's namespaces.
     #[must_use]
-    pub fn response_quarantines_for_agent(&self, agent: &AgentName) -> BTreeSet<(NamespaceName, &SpiffeId)> {
-        let workloads = self.active_responses().filter_map(|(_, row)| row.quarantined_workload());
-        let workloads = workloads.filter_map(|id| Some((self.path_prefixes().owner(id)?, id)));
-        workloads.filter(|(namespace, _)| self.may_deliver(agent, namespace)).collect()
+    pub fn response_revocations_for_agent(&self, agent: &AgentName) -> BTreeSet<(NamespaceName, RevocationTarget)> {
+        let targets = self.responses().filter_map(|(_, row)| row.withdrawn_svids());
+        let targets = targets.filter_map(|(id, target)| Some((self.path_prefixes().owner(id)?, target)));
+        targets.filter(|(namespace, _)| self.may_deliver(agent, namespace)).collect()
     }
 
     /// Returns the workloads of a namespace whose traffic an agent must deny.
@@ -132,12 +139,14 @@ impl Response {
         self.steps.len() == 1 && self.agents.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
-    /// Returns the subject if it is a workload that this response quarantines.
-    pub(crate) fn quarantined_workload(&self) -> Option<&SpiffeId> {
-        match &self.subject {
-            Principal::Workload(id) if self.is_active() && self.steps.contains(&ResponseStep::Quarantine) => Some(id),
-            _ => None,
+    /// Returns the workload and those of its SVIDs that agents must not serve: all in a quarantine, or the revoked one.
+    pub(crate) fn withdrawn_svids(&self) -> Option<(&SpiffeId, RevocationTarget)> {
+        let Principal::Workload(id) = &self.subject else { return None };
+        if self.is_active() && self.steps.contains(&ResponseStep::Quarantine) {
+            return Some((id, RevocationTarget::Workloads(id.into())));
         }
+        let (Svid | JwtSvid, serial) = CredentialType::split(self.revoked_credential()?)? else { return None };
+        Some((id, RevocationTarget::Serial(Serial::from_hex(serial)?)))
     }
 
     /// Whether it is active and makes an agent deny the subject's traffic.

@@ -74,6 +74,12 @@ impl State {
         self.security_settings_table().get(&()).map(|row| row.value.clone()).unwrap_or_default()
     }
 
+    /// Returns the setting `deferred_audit_sync`, without copying the others.
+    #[must_use]
+    pub fn defers_audit_sync(&self) -> bool {
+        self.security_settings_table().get(&()).is_some_and(|row| row.value.deferred_audit_sync)
+    }
+
     /// Returns the revision of the settings. The defaults have revision 1, which is too early for any change to them,
     /// so that they have an etag too.
     #[must_use]
@@ -350,6 +356,7 @@ fn set_settings(ctx: &mut ApplyContext<'_>, new: &SecuritySettings) -> Result<()
         ("response_duration", new.response_duration < old.response_duration),
         ("learning_period", new.learning_period > old.learning_period),
         ("disabled_rules", !new.disabled_rules.is_subset(&old.disabled_rules)),
+        ("deferred_audit_sync", new.deferred_audit_sync && !old.deferred_audit_sync),
     ];
     let weakened: Vec<&str> = weakened.iter().filter(|(_, is_weaker)| *is_weaker).map(|(name, _)| *name).collect();
     ctx.audit_long_text(&["weakened"], &weakened.join(" "));
@@ -366,4 +373,5 @@ fn settings_values(settings: &SecuritySettings) -> Values {
         .text("response_duration", &settings.response_duration.to_string())
         .text("learning_period", &settings.learning_period.to_string())
         .list("disabled_rules", &settings.disabled_rules)
+        .flag("deferred_audit_sync", settings.deferred_audit_sync)
 }

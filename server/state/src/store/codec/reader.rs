@@ -56,10 +56,10 @@ impl<'de> Reader<'de> {
         decode::read_int(&mut self.rest).map_err(|_| expected("an unsigned integer"))
     }
 
-    fn text(&mut self) -> Result<&'de str, Error> {
+    /// Reads a string without checking that it is UTF-8.
+    fn text(&mut self) -> Result<&'de [u8], Error> {
         let length = decode::read_str_len(&mut self.rest).ok();
-        let bytes = length.and_then(|length| self.rest.split_off(..length as usize));
-        bytes.and_then(|bytes| str::from_utf8(bytes).ok()).ok_or_else(|| expected("a UTF-8 string"))
+        length.and_then(|length| self.rest.split_off(..length as usize)).ok_or_else(|| expected("a string"))
     }
 
     /// Starts to read an array or a byte string.
@@ -114,7 +114,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 
     forward!(deserialize_u64: deserialize_u16() deserialize_u32());
     forward!(deserialize_i64: deserialize_i8() deserialize_i16() deserialize_i32());
-    forward!(deserialize_str: deserialize_char() deserialize_string() deserialize_identifier());
+    forward!(deserialize_str: deserialize_char() deserialize_string());
     forward!(deserialize_seq: deserialize_tuple(usize) deserialize_tuple_struct(&'static str, usize));
     forward!(deserialize_map: deserialize_struct(&'static str, &'static [&'static str]));
     forward!(deserialize_any: deserialize_f32() deserialize_f64() deserialize_bytes() deserialize_byte_buf());
@@ -154,7 +154,12 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_str(self.text()?)
+        visitor.visit_str(str::from_utf8(self.text()?).map_err(|_| expected("a UTF-8 string"))?)
+    }
+
+    /// The visitor compares the bytes with the names that it knows, so they need no UTF-8 check.
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_bytes(self.text()?)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {

@@ -11,7 +11,7 @@ use crate::model::{BudgetAccount, BudgetPeriod};
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct BudgetIndex {
     /// Number of keys with a budget in each namespace, without destroyed ones.
-    pub(in crate::store) keys: OrdMap<NamespaceName, u64>,
+    keys: OrdMap<NamespaceName, u64>,
     /// Number of role bindings with a budget in each namespace. `None` is the scope `cluster`.
     grants: OrdMap<Option<NamespaceName>, u64>,
     /// The periods, ordered by their end.

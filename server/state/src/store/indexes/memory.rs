@@ -18,7 +18,7 @@ const VERSION_BYTES: usize = 512;
 const ENTRY_BYTES: usize = 1_536;
 /// A budget's period with its index entry and the node's block, without their copies of the account.
 const BUDGET_PERIOD_BYTES: usize = 640;
-/// The allocations for one label, selector, DNS name or trust domain, without its text.
+/// The allocations for one label, selector, DNS name, trust domain or KMIP attribute, without its text.
 const ITEM_BYTES: usize = 128;
 
 /// Bytes by namespace, and their sum.
@@ -54,7 +54,9 @@ pub(crate) fn key_bytes(key: &kms::Key) -> u64 {
         .saturating_mul(VERSION_BYTES.saturating_add(material).saturating_add(key.algorithm.hmac_key_bytes()));
     let masking = key.masking.as_ref().map_or(0, |settings| encode(settings).len().saturating_mul(4));
     let vault = key.vault_name().map_or(0, |name| name.path.len().saturating_add(ITEM_BYTES).saturating_mul(2));
+    let attributes = key.kmip.iter().flat_map(|object| object.stored_attributes());
     sum([
+        attributes.map(|attribute| attribute.size().saturating_add(ITEM_BYTES)).sum(),
         KEY_BYTES,
         versions,
         masking,

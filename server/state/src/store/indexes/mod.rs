@@ -66,6 +66,8 @@ indexes! {
     key_ids: OrdMap<KeyId, (NamespaceName, KeyName)>,
     /// The key that has each name in a mount, unless it is destroyed or scheduled for destruction.
     vault_names: OrdMap<kms::vault::VaultName, KeyId>,
+    /// The KMIP objects that are not destroyed or scheduled for destruction, by search term and then oldest first.
+    kmip_terms: OrdSet<([u8; 16], Revision, KeyId)>,
     /// Enabled keys with a rotation schedule, ordered by due time. They are grouped by namespace so that closed
     /// namespaces can be skipped.
     rotations: OrdMap<NamespaceName, OrdSet<(Time, KeyName)>>,
@@ -207,7 +209,7 @@ impl Indexes {
     pub(crate) fn update_key(&mut self, row_key: (&NamespaceName, &KeyName), old: Option<&kms::Key>, new: &kms::Key) {
         let (namespace, name) = row_key;
         if self.key_ids.insert(new.id, (namespace.clone(), name.clone())).is_none() {
-            // A snapshot's versions may be read before their key.
+            // An import writes the versions before their key.
             for _ in self.later_versions.range((new.id, 0_u32)..=(new.id, u32::MAX)) {
                 increment(&mut self.version_counts, namespace);
             }
@@ -216,6 +218,12 @@ impl Indexes {
         if old_name != new_name {
             old_name.map(|name| self.vault_names.remove(name));
             new_name.map(|name| self.vault_names.insert(name.clone(), new.id));
+        }
+        for (key, is_present) in [(old, false), (Some(new), true)] {
+            let Some((key, object)) = key.zip(key.and_then(kms::Key::live_kmip_object)) else { continue };
+            for term in object.search_terms(namespace) {
+                set_item(&mut self.kmip_terms, (term, object.created, key.id), is_present);
+            }
         }
         let (was_due, is_due) = (old.and_then(kms::Key::next_rotation_time), new.next_rotation_time());
         if was_due != is_due {
@@ -314,16 +322,6 @@ impl Indexes {
         if let Some(new) = new {
             self.version_destructions.insert((new.due, key, number));
             self.version_destructions_by_key.insert((key, number));
-        }
-    }
-
-    /// Counts each namespace's versions again, after `key_ids` was replaced.
-    pub(crate) fn recount_versions(&mut self) {
-        self.version_counts.clear();
-        for (key, _) in &self.later_versions {
-            if let Some((namespace, _)) = self.key_ids.get(key) {
-                increment(&mut self.version_counts, namespace);
-            }
         }
     }
 

@@ -62,7 +62,7 @@ events! {
     ActivityCursor: through;
     Alias: created, updated;
     Attestor: updated;
-    AuditLog: closed;
+    AuditLog: closed, unsynced;
     AuditSink: updated;
     Authentication: authenticated_at;
     crate::model::AuthorityCertificate: revoked;

@@ -1,9 +1,10 @@
-//! The AWS-LC functions that X-Wing needs and aws-lc-rs does not wrap: SHAKE256, and ML-KEM key generation from a seed.
+//! The AWS-LC functions that aws-lc-rs does not wrap: SHAKE256, ML-KEM key generation from a seed, and ECDSA signing
+//! without the public key.
 //!
 //! Only bytes leave this module, and secret outputs are written directly into memory that is zeroized on drop.
 #![expect(unsafe_code, reason = "aws-lc-rs has no safe API for these functions; each block has a SAFETY comment")]
 
-use std::ffi::c_uint;
+use std::ffi::{c_int, c_uint};
 use std::ptr;
 
 use aws_lc_sys as sys;
@@ -67,4 +68,30 @@ pub(super) fn ml_kem_768_key_pair(
     unsafe { sys::EVP_PKEY_free(key) };
     let is_complete = is_copied && lengths == (ML_KEM_PRIVATE_BYTES, ML_KEM_PUBLIC_BYTES);
     if is_complete { Ok((private, public)) } else { Err(VerificationError) }
+}
+
+/// Signs a digest with a big-endian private scalar on the curve `nid`, and returns the signature in DER. Fails unless
+/// the scalar is between 1 and the curve's order minus 1.
+pub(super) fn ecdsa_sign(nid: c_int, scalar: &[u8], digest: &[u8]) -> Result<Vec<u8>, VerificationError> {
+    aws_lc_rs::init();
+    // SAFETY: `scalar` is readable for its length. Each function returns a new object, or null.
+    let (key, number) =
+        unsafe { (sys::EC_KEY_new_by_curve_name(nid), sys::BN_bin2bn(scalar.as_ptr(), scalar.len(), ptr::null_mut())) };
+    let (mut signature, mut len) = (Vec::new(), 0);
+    // SAFETY: both objects are valid if they are not null, and the key copies the number. `digest` is readable for its
+    // length. `ECDSA_sign` writes at most `ECDSA_size` bytes, and `signature` has as many.
+    let is_signed = unsafe {
+        !key.is_null() && !number.is_null() && sys::EC_KEY_set_private_key(key, number) == 1 && {
+            signature.resize(sys::ECDSA_size(key), 0);
+            sys::ECDSA_sign(0, digest.as_ptr(), digest.len(), signature.as_mut_ptr(), &raw mut len, key) == 1
+        }
+    };
+    // SAFETY: this function owns both objects and does not use them again. Both functions accept null, and AWS-LC
+    // zeroizes the memory that it frees.
+    unsafe {
+        sys::BN_free(number);
+        sys::EC_KEY_free(key);
+    }
+    signature.truncate(len as usize);
+    if is_signed { Ok(signature) } else { Err(VerificationError) }
 }

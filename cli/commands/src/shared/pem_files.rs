@@ -10,14 +10,14 @@ use serde_json::json;
 use transport::private_file;
 
 /// Writes `pem` to `out`, or prints it if there is no path. `what` describes the content.
-pub(super) fn print_or_write(what: &str, pem: &str, out: Option<&Path>, context: &Context) -> Result<(), Failure> {
+pub(crate) fn print_or_write(what: &str, pem: &str, out: Option<&Path>, context: &Context) -> Result<(), Failure> {
     let Some(path) = out else { return context.print_as(&json!({ "pem": pem }), pem) };
     write_public(path, pem)?;
     context.print_as(&json!({ "pem": pem, "written_to": path }), &format!("wrote {what} → {}", path.display()))
 }
 
 /// Checks that `path` can be replaced without destroying a private key.
-pub(super) fn check_output(path: &Path) -> Result<(), Failure> {
+pub(crate) fn check_output(path: &Path) -> Result<(), Failure> {
     private_file::check_replaceable(path)?;
     if std::fs::read(path).is_ok_and(|content| has_private_key(&content)) {
         let message = format!("`{}` contains a private key, so it was not replaced", path.display());
@@ -27,7 +27,7 @@ pub(super) fn check_output(path: &Path) -> Result<(), Failure> {
 }
 
 /// Replaces a file atomically, so that a server that reloads it never reads half of it. Other users can read the file.
-pub(super) fn write_public(path: &Path, content: &str) -> Result<(), Failure> {
+pub(crate) fn write_public(path: &Path, content: &str) -> Result<(), Failure> {
     check_output(path)?;
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let write = || -> std::io::Result<()> {

@@ -1,0 +1,34 @@
+//! What only the keys of KMIP's clients need.
+
+use types::limits::WAITING_PERIOD_DEFAULT;
+use types::{Reason, Refusal};
+
+use super::Key;
+use crate::KeySettings;
+use crate::kmip::KmipObject;
+
+impl Key {
+    /// Returns the key's KMIP object, unless the key is destroyed or scheduled for destruction.
+    #[must_use]
+    pub fn live_kmip_object(&self) -> Option<&KmipObject> {
+        self.kmip.as_deref().filter(|_| self.destroyed.is_none() && self.scheduled_destruction.is_none())
+    }
+
+    /// Returns the settings that a replacement inherits, so that a client cannot escape an admin's rules with Re-key.
+    #[must_use]
+    pub fn inherited_settings(&self) -> KeySettings {
+        KeySettings {
+            labels: self.labels.clone(),
+            deletion_protection: self.deletion_protection,
+            waiting_period: Some(self.waiting_period).filter(|period| *period > WAITING_PERIOD_DEFAULT),
+            description: self.description.clone(),
+            budget: self.budget,
+            shared_budget: self.shared_budget,
+            ..KeySettings::default()
+        }
+    }
+}
+
+pub(super) fn has_one_version() -> Refusal {
+    Refusal::new(Reason::WrongPurpose, "a KMIP object has one version: have its client replace it, as with Re-key")
+}

@@ -148,8 +148,7 @@ impl Svid {
 
     /// Returns the private key as PKCS#8 PEM.
     pub(crate) fn key_pem(&self) -> Zeroizing<String> {
-        let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-        Zeroizing::new(pem::encode_config(&pem::Pem::new("PRIVATE KEY", self.key.expose()), config))
+        Zeroizing::new(ca::to_pem("PRIVATE KEY", self.key.expose()))
     }
 
     /// Returns the chain as concatenated DER, leaf first.

@@ -151,7 +151,9 @@ pub(crate) fn authority_key_identifier(identifier: &[u8]) -> Vec<u8> {
     extension(AUTHORITY_KEY_IDENTIFIER, false, &sequence(&[&encode_tlv(KEY_IDENTIFIER, identifier)]))
 }
 
-pub(crate) fn to_pem(label: &str, der: &[u8]) -> String {
+/// Encodes DER as a PEM block with `label`, with LF line endings (RFC 7468).
+#[must_use]
+pub fn to_pem(label: &str, der: &[u8]) -> String {
     pem::encode_config(&pem::Pem::new(label, der), pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF))
 }
 

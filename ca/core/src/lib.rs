@@ -50,6 +50,7 @@ pub use attest::{AgentCandidate, AttestedAgent, Attestor, Evidence, TrustSource}
 pub use authority::{Authority, AuthorityState, Step};
 pub use bundle::{Bundle, Bundles, JwtKey, certificate_pem};
 pub use csr::{RequestedKey, certificate_request};
+pub use der::to_pem;
 pub use dns::{DnsName, SPIFFE_SERVER_NAME};
 pub use encode::Signer;
 pub use entry::{Entry, EntrySpec, Identity, NamespaceGrant, Parent};

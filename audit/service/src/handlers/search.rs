@@ -20,6 +20,7 @@ use kernel::pipeline::target::Target;
 use kernel::wire::{page, time};
 use proto::audit::v1 as wire;
 use types::limits::AUDIT_SEARCHES_MAX;
+use types::path_prefixes::is_under;
 use types::{Action, NamespaceName, NodeId, Principal, Reason, Refusal, ResourceKind};
 
 use crate::{AuditFeature, wire as audit};
@@ -134,7 +135,7 @@ impl Filter {
             return Err(Refusal::invalid(text));
         }
         let resource_prefix = match (non_empty(request.resource), &namespace) {
-            (Some(resource), Some(namespace)) if !is_within(&resource, namespace) => {
+            (Some(resource), Some(namespace)) if !is_under(&resource, namespace) => {
                 let text = format!("`{resource}` is not in `{namespace}`: name a resource of that namespace");
                 return Err(Refusal::invalid(text));
             }
@@ -171,12 +172,12 @@ impl Filter {
         let Some(namespace) = &self.namespace else { return record };
         // Only the details that name a resource are checked. A caller could otherwise hide text that it chooses, such
         // as a JWT's audiences, by making it look like a resource name.
-        if record.detail.get("to").is_some_and(|key| !is_within(key, namespace)) {
+        if record.detail.get("to").is_some_and(|key| !is_under(key, namespace)) {
             record.detail.retain(|name, _| !DESTINATION_DETAILS.contains(&name.as_str()));
             record.detail.insert("to".to_owned(), OTHER_NAMESPACE.to_owned());
             record.leaf.clear();
         }
-        if record.detail.get("denied_resource").is_some_and(|name| name != "cluster" && !is_within(name, namespace)) {
+        if record.detail.get("denied_resource").is_some_and(|name| name != "cluster" && !is_under(name, namespace)) {
             record.detail.retain(|name, _| !["policy", "policy_error", "route", "sensitive"].contains(&name.as_str()));
             record.detail.insert("denied_resource".to_owned(), OTHER_NAMESPACE.to_owned());
             record.leaf.clear();
@@ -195,11 +196,6 @@ pub(super) fn parse_target(namespace: &str) -> Result<Target, Refusal> {
 
 fn non_empty(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
-}
-
-/// Returns whether `resource` is the namespace with the resource name `namespace`, or is in it.
-fn is_within(resource: &str, namespace: &str) -> bool {
-    resource.strip_prefix(namespace).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 fn parse_principal(text: &str) -> Result<Principal, Refusal> {

@@ -219,8 +219,7 @@ impl<'a> LocalKey<'a> {
     }
 
     fn to_pem(&self) -> Zeroizing<String> {
-        let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-        Zeroizing::new(pem::encode_config(&pem::Pem::new("PRIVATE KEY", self.key.pkcs8().expose()), config))
+        Zeroizing::new(ca::to_pem("PRIVATE KEY", self.key.pkcs8().expose()))
     }
 }
 

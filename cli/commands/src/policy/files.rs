@@ -5,6 +5,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use cli_common::input::text_file::unreadable;
 use cli_common::output::{note, printable};
 use cli_common::{Context, Exit, Failure};
 use policy::{Diagnostic, Document};
@@ -134,10 +135,6 @@ impl Files {
         self.paths.push(path.to_owned());
         Ok(true)
     }
-}
-
-fn unreadable(path: &Path, reason: &dyn std::fmt::Display) -> Failure {
-    Failure::new(Exit::Invalid, format!("cannot read `{}`: {reason}", path.display()))
 }
 
 #[cfg(test)]

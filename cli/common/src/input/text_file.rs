@@ -35,6 +35,7 @@ pub fn read_text(path: &Path) -> Result<String, Failure> {
     }
 }
 
-fn unreadable(path: &Path, reason: &str) -> Failure {
+/// Returns the failure for a file that cannot be read or parsed.
+pub fn unreadable(path: &Path, reason: &dyn std::fmt::Display) -> Failure {
     Failure::new(Exit::Invalid, format!("cannot read `{}`: {reason}", path.display()))
 }

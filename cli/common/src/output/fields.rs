@@ -9,6 +9,8 @@ use types::{NodeId, SpkiHash};
 use crate::input::values::{format_date, format_minute, from_wire_duration, from_wire_time};
 use crate::output::printable;
 
+pub use ca::certificate_pem;
+
 /// A node number from the API, printed as `node-2` in every format. Zero means no node: `-` in a table, null in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NodeName(pub u64);
@@ -96,21 +98,12 @@ pub fn cluster_key_hash(trust: &TrustDocument) -> SpkiHash {
 
 /// Encodes each DER object as a PEM block with `label`, with LF line endings.
 pub fn to_pem<'a>(label: &str, objects: impl IntoIterator<Item = &'a Vec<u8>>) -> String {
-    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-    objects.into_iter().map(|der| pem::encode_config(&pem::Pem::new(label, der.as_slice()), config)).collect()
-}
-
-/// Encodes a DER certificate as a PEM block.
-pub fn certificate_pem(der: &[u8]) -> String {
-    pem::encode_config(
-        &pem::Pem::new("CERTIFICATE", der),
-        pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF),
-    )
+    objects.into_iter().map(|der| ca::to_pem(label, der)).collect()
 }
 
 /// Encodes DER certificates as concatenated PEM blocks.
 pub fn certificates_to_pem(ders: &[Vec<u8>]) -> String {
-    ders.iter().map(|der| certificate_pem(der)).collect()
+    to_pem("CERTIFICATE", ders)
 }
 
 /// Describes which seal authorized a break-glass recovery, and when.

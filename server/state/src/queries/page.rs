@@ -4,6 +4,8 @@ use std::ops::Bound;
 
 use types::NamespaceName;
 
+type KeyRange<K> = (Bound<K>, Bound<K>);
+
 /// One page of a list, with the cursor for the next page.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page<T, K> {
@@ -30,16 +32,22 @@ pub fn page<T, K>(items: impl Iterator<Item = T>, size: usize, key: impl Fn(&T) 
 }
 
 /// Returns the range of keys after `after`, or the full range if it is `None`.
-pub(crate) fn range_after<K: Clone>(after: Option<&K>) -> (Bound<K>, Bound<K>) {
+pub(crate) fn range_after<K: Clone>(after: Option<&K>) -> KeyRange<K> {
     (after.cloned().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
 }
 
-/// Returns the lower bound of a namespace's rows. `a` sorts before every other valid name.
-pub(crate) fn lower_bound<N, E>(
+/// Returns the range that starts at a namespace's first row after `after`. It continues into later namespaces.
+pub(crate) fn namespace_range<N: Clone, E>(
     namespace: &NamespaceName,
-    parse: impl Fn(&str) -> Result<N, E>,
-) -> Bound<(NamespaceName, N)> {
-    parse("a").map_or(Bound::Unbounded, |first| Bound::Included((namespace.clone(), first)))
+    after: Option<&N>,
+    parse: fn(&str) -> Result<N, E>,
+) -> KeyRange<(NamespaceName, N)> {
+    let start = match after {
+        Some(after) => Bound::Excluded(after.clone()),
+        // `a` sorts before every other valid name.
+        None => parse("a").map_or(Bound::Unbounded, Bound::Included),
+    };
+    (start.map(|name| (namespace.clone(), name)), Bound::Unbounded)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Compiles the `detection` section of a document: its selections, and the condition that combines them.
 
 use rsigma_parser::{ConditionExpr, Detection, DetectionItem, Quantifier, SelectorPattern, SigmaRule, SigmaValue};
+use types::wildcard::matches_pattern;
 
 use super::expression::{Expression, Matcher};
 use super::modifiers::{Kind, Modifiers};
@@ -133,7 +134,7 @@ impl ConditionCompiler<'_> {
     /// Returns the selections that a name or pattern matches. Only a pattern that starts with `_` matches such a name.
     fn select(&mut self, pattern: &str) -> Result<Vec<Expression>, String> {
         let is_selected =
-            |name: &str| matches_pattern(name, pattern) && (pattern.starts_with('_') || !name.starts_with('_'));
+            |name: &str| matches_pattern(pattern, name) && (pattern.starts_with('_') || !name.starts_with('_'));
         let selected = self.selections.iter().filter(|(name, _)| is_selected(name));
         let parts: Vec<Expression> = selected.map(|(_, selection)| selection.clone()).collect();
         self.size += parts.iter().map(Expression::size).sum::<usize>();
@@ -148,12 +149,4 @@ impl ConditionCompiler<'_> {
         }
         Ok(parts)
     }
-}
-
-/// Returns whether a name matches a pattern in which `*` stands for any text.
-fn matches_pattern(name: &str, pattern: &str) -> bool {
-    let Some((head, last)) = pattern.rsplit_once('*') else { return name == pattern };
-    let mut pieces = head.split('*');
-    let middle = name.strip_prefix(pieces.next().unwrap_or_default()).and_then(|rest| rest.strip_suffix(last));
-    middle.and_then(|middle| pieces.try_fold(middle, |rest, piece| Some(rest.split_once(piece)?.1))).is_some()
 }

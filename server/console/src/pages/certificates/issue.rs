@@ -4,8 +4,6 @@
 //! redirect, and no cache may store that response.
 
 use axum::response::Response;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use proto::ca::v1::{Certificate, CertificateKeyType, CreateCertificateRequest, ListCertificateProfilesRequest};
 use types::Action;
 
@@ -110,7 +108,8 @@ fn issued(issued: &Certificate) -> [Section; 3] {
     ]);
     // As in the CLI's file, the root is included only if it is the issuer.
     let issuers = issued.chain.iter().take(issued.chain.len().saturating_sub(1).max(1));
-    let chain: String = [&issued.certificate].into_iter().chain(issuers).map(|der| pem("CERTIFICATE", der)).collect();
+    let chain: String =
+        [&issued.certificate].into_iter().chain(issuers).map(|der| ca::to_pem("CERTIFICATE", der)).collect();
     let file =
         |name: &str, text: &str, content: String| Section::new(name, vec![Part::Command(content)]).description(text);
     [
@@ -118,14 +117,8 @@ fn issued(issued: &Certificate) -> [Section; 3] {
         file(
             "key.pem",
             "The private key. Only the server should be able to read it.",
-            pem("PRIVATE KEY", &issued.private_key),
+            ca::to_pem("PRIVATE KEY", &issued.private_key),
         ),
         file("fullchain.pem", "The certificate and its issuers.", chain),
     ]
-}
-
-/// Encodes DER as PEM (RFC 7468).
-fn pem(label: &str, der: &[u8]) -> String {
-    let lines: Vec<String> = der.chunks(48).map(|line| STANDARD.encode(line)).collect();
-    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }

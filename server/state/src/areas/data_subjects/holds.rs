@@ -1,7 +1,5 @@
 //! Places and releases legal holds (`docs/spec/subjects.md` §4).
 
-use std::ops::Bound;
-
 use types::limits::{HOLD_REASON_BYTES_MAX, HOLDS_MAX, HOLDS_PER_NAMESPACE_MAX};
 use types::{Action, HoldName, NamespaceName, Reason, Refusal, ResourceKind, SubjectHash};
 
@@ -10,7 +8,7 @@ use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{Hold, HoldCommand, Reply};
-use crate::queries::page::{Page, lower_bound, page};
+use crate::queries::page::{Page, namespace_range, page};
 use crate::store::State;
 
 pub(crate) fn describe(command: &HoldCommand) -> Description<'_> {
@@ -69,11 +67,8 @@ impl State {
         namespace: &NamespaceName,
         after: Option<&HoldName>,
     ) -> impl Iterator<Item = (&'a HoldName, &'a Hold)> + use<'a> {
-        let first = match after {
-            Some(after) => Bound::Excluded((namespace.clone(), after.clone())),
-            None => lower_bound(namespace, HoldName::parse),
-        };
-        let (rows, namespace) = (self.hold_table().range((first, Bound::Unbounded)), namespace.clone());
+        let rows = self.hold_table().range(namespace_range(namespace, after, HoldName::parse));
+        let namespace = namespace.clone();
         rows.take_while(move |((other, _), _)| *other == namespace).map(|((_, name), hold)| (name, hold))
     }
 }

@@ -2,7 +2,6 @@
 //! 13).
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 
 use audit::Detail;
 use ca::pki::CertificateName;
@@ -19,7 +18,7 @@ use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{EntryBatch, EntryBody, EntryCommand, Reply};
-use crate::queries::page::{Page, lower_bound, page};
+use crate::queries::page::{Page, namespace_range, page};
 use crate::store::State;
 use crate::store::indexes::memory::entry_bytes;
 
@@ -165,12 +164,7 @@ impl State {
         after: Option<&EntryName>,
         size: usize,
     ) -> Page<(&EntryName, &ca::Entry), EntryName> {
-        let rows = match after {
-            Some(after) => {
-                self.entry_table().range((Bound::Excluded((namespace.clone(), after.clone())), Bound::Unbounded))
-            }
-            None => self.entry_table().range((lower_bound(namespace, EntryName::parse), Bound::Unbounded)),
-        };
+        let rows = self.entry_table().range(namespace_range(namespace, after, EntryName::parse));
         let in_namespace = rows.map(|((ns, name), entry)| (ns, name, entry)).take_while(|(ns, _, _)| *ns == namespace);
         page(in_namespace.map(|(_, name, entry)| (name, entry)), size, |(name, _)| (*name).clone())
     }

@@ -2,8 +2,6 @@
 //!
 //! An alias grants no access: requests are authorized against the key that it resolves to.
 
-use std::ops::Bound;
-
 use types::limits::{ALIASES_MAX, ALIASES_PER_NAMESPACE_MAX};
 use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
@@ -12,7 +10,7 @@ use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{Alias, AliasCommand, Reply};
-use crate::queries::page::{Page, lower_bound, page};
+use crate::queries::page::{Page, namespace_range, page};
 use crate::store::State;
 
 pub(crate) fn describe(command: &AliasCommand) -> Description<'_> {
@@ -53,13 +51,8 @@ impl State {
         after: Option<&AliasName>,
         size: usize,
     ) -> Page<(&AliasName, &Alias), AliasName> {
-        let rows = match after {
-            Some(after) => {
-                self.alias_table().range((Bound::Excluded((namespace.clone(), after.clone())), Bound::Unbounded))
-            }
-            // `-` is the lowest alias name.
-            None => self.alias_table().range((lower_bound(namespace, |_| AliasName::parse("-")), Bound::Unbounded)),
-        };
+        // `-` is the lowest alias name.
+        let rows = self.alias_table().range(namespace_range(namespace, after, |_| AliasName::parse("-")));
         let in_namespace = rows.map(|((ns, name), alias)| (ns, name, alias)).take_while(|(ns, _, _)| *ns == namespace);
         page(in_namespace.map(|(_, name, alias)| (name, alias)), size, |(name, _)| (*name).clone())
     }

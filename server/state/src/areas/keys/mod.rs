@@ -18,7 +18,7 @@ use self::lifecycle::{NewKey, NewVersion};
 use super::context::{ApplyContext, HandlerResult};
 use super::description::{Actor, Description, Impact, Target};
 use crate::model::KeyCommand;
-use crate::queries::page::{Page, lower_bound, page};
+use crate::queries::page::{Page, namespace_range, page};
 use crate::store::State;
 
 pub(crate) fn describe(command: &KeyCommand) -> Description<'_> {
@@ -156,19 +156,14 @@ impl State {
         after: Option<&KeyName>,
         size: usize,
     ) -> Page<(&KeyName, &kms::Key), KeyName> {
-        let rows = match after {
-            Some(after) => {
-                self.key_table().range((Bound::Excluded((namespace.clone(), after.clone())), Bound::Unbounded))
-            }
-            None => self.key_table().range((lower_bound(namespace, KeyName::parse), Bound::Unbounded)),
-        };
+        let rows = self.key_table().range(namespace_range(namespace, after, KeyName::parse));
         let in_namespace = rows.map(|((ns, name), key)| (ns, name, key)).take_while(|(ns, _, _)| *ns == namespace);
         page(in_namespace.map(|(_, name, key)| (name, key)), size, |(name, _)| (*name).clone())
     }
 
     /// Returns the names of all keys in a namespace, in order.
     pub(crate) fn keys_in(&self, namespace: &NamespaceName) -> impl Iterator<Item = (&NamespaceName, &KeyName)> {
-        let rows = self.key_table().range((lower_bound(namespace, KeyName::parse), Bound::Unbounded));
+        let rows = self.key_table().range(namespace_range(namespace, None, KeyName::parse));
         rows.map(|((row_namespace, name), _)| (row_namespace, name))
             .take_while(move |(row_namespace, _)| *row_namespace == namespace)
     }

@@ -1,14 +1,12 @@
 //! Queries on certificate issuers, profiles and certificates. Those on certificates use indexes ordered by expiry.
 
-use std::ops::Bound;
-
 use ca::Serial;
 use ca::pki::Chain;
 use types::limits::CREDENTIAL_EXPIRY_WARNING;
 use types::{CertificateIssuerName, CertificateProfileName, Millis, NamespaceName, SpkiHash, Time};
 
 use crate::model::{Certificate, CertificateIssuer, CertificateIssuerVersion, CertificateProfile, ImportedCrl};
-use crate::queries::page::{Page, lower_bound, page, range_after};
+use crate::queries::page::{Page, namespace_range, page, range_after};
 use crate::store::State;
 use crate::store::indexes::certificates::{ExpirySet, names_hash};
 
@@ -79,11 +77,8 @@ impl State {
         after: Option<&CertificateProfileName>,
         size: usize,
     ) -> Page<(&CertificateProfileName, &CertificateProfile), CertificateProfileName> {
-        let first = match after {
-            Some(after) => Bound::Excluded((namespace.clone(), after.clone())),
-            None => lower_bound(namespace, CertificateProfileName::parse),
-        };
-        let rows = self.certificate_profile_table().range((first, Bound::Unbounded));
+        let rows =
+            self.certificate_profile_table().range(namespace_range(namespace, after, CertificateProfileName::parse));
         let rows = rows.take_while(|((owner, _), _)| owner == namespace).map(|((_, name), row)| (name, row));
         page(rows, size, |(name, _)| (*name).clone())
     }

@@ -131,7 +131,7 @@ fn newer_total(row: &Finding, alert: &Alert) -> Option<ItemTotal> {
 fn truncate(text: &str, max: usize) -> String {
     let mut text = text.replace(char::is_control, " ");
     if text.len() > max {
-        text.truncate((0..max).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0));
+        text.truncate(text.floor_char_boundary(max.saturating_sub(1)));
         text.push('~');
     }
     text

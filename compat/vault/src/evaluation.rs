@@ -5,10 +5,7 @@ use std::time::{Duration, Instant};
 use audit::Detail;
 use gateway::Client;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::StateView;
-use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query::{Query, QueryContext, trim};
-use kernel::pipeline::target::Target;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::compat::v1 as wire;
 use types::limits::BATCH_ITEMS_MAX;
@@ -28,10 +25,6 @@ impl Query<VaultFeature> for wire::EvaluateVaultRequestsRequest {
 
     fn cost(&self) -> Cost {
         Cost { batch_items: self.requests.len() as u64, ..Cost::default() }
-    }
-
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
     }
 
     async fn execute(

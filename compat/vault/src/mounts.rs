@@ -5,7 +5,6 @@ use std::sync::Arc;
 use audit::Detail;
 use kernel::common::etag::etag;
 use kernel::common::resource_name;
-use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext};
@@ -102,10 +101,6 @@ impl Mutation<VaultFeature> for wire::DeleteMountRequest {
 }
 
 impl Query<VaultFeature> for wire::ListMountsRequest {
-    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        Ok(Target::Cluster)
-    }
-
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListMountsResponse, Detail), Refusal> {
         let mounts: Vec<_> = context.state.mounts().map(|(path, row)| to_wire(&context.state, path, row)).collect();
         let detail = Detail::new().count("items", mounts.len() as u64);

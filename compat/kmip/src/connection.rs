@@ -14,6 +14,9 @@ use zeroize::Zeroizing;
 use crate::error::{Code, Error};
 use crate::message;
 
+/// Covers a request and its decoded form, in which a field of 8 bytes takes 40, and the allocator may keep twice that.
+const MEMORY_PER_REQUEST_BYTE: usize = 12;
+
 /// Serves a connection until the client closes it, it is idle or too slow, or `closing` is canceled.
 pub async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -49,7 +52,7 @@ async fn serve_messages(
             // The start of the next message is unknown.
             return write(stream, connection, response).await;
         };
-        let _reservation = connection.reserve(length).map_err(io::Error::other)?;
+        let _reservation = connection.reserve(length * MEMORY_PER_REQUEST_BYTE).map_err(io::Error::other)?;
         let mut request = Zeroizing::new(header.to_vec());
         request.resize(HEADER_BYTES + length, 0);
         let body = request.get_mut(HEADER_BYTES..).unwrap_or_default();

@@ -141,7 +141,9 @@ async fn report(connection: &mut KmipConnection, client: &Client, error: Error) 
 }
 
 fn batch_item(request: Option<&Item>, result: Result<Vec<Item>, Error>) -> Item {
-    let echoed = [Tag::OPERATION, Tag::UNIQUE_BATCH_ITEM_ID].map(|tag| request?.all(tag).next().cloned());
+    // Neither is a structure, of which a copy would take more memory than was reserved.
+    let echoed = [Tag::OPERATION, Tag::UNIQUE_BATCH_ITEM_ID]
+        .map(|tag| request?.all(tag).find(|field| field.fields().is_empty()).cloned());
     let mut fields: Vec<Item> = echoed.into_iter().flatten().collect();
     match result {
         Ok(payload) => fields.extend([Tag::RESULT_STATUS.with(SUCCESS), Tag::RESPONSE_PAYLOAD.with(payload)]),

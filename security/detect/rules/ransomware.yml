@@ -54,12 +54,29 @@ detection:
     - unmapped.detail.new_usage_limit_uses|exists: true
     - unmapped.detail.new_usage_limit_bytes|exists: true
     - unmapped.detail.old_deletion_protection: 'on'
+    - unmapped.detail.old_groups|exists: true
   act_revoke:
     api.operation: KmipService.UpdateKmipObject
     unmapped.detail.new_state: [deactivated, compromised]
   condition: used and 1 of act_*
 level: medium
 chancery.summary: '{subject} called {method} on {resources.uid}, which is in use. This can make its data unreadable.'
+---
+# A budget for each of many callers can be below their joint peak, so this has no response.
+title: Key in use gets a tight budget
+id: 0b9e47a3-6c1d-4f28-8d35-7a4c9e2b6d20
+description: A key gets a budget that is below its usual use.
+status: stable
+tags: [attack.impact, attack.t1486]
+logsource:
+  product: chancery
+detection:
+  tight:
+    key_usage: [in_use, sensitive]
+    tight_budget|exists: true
+  condition: tight
+level: medium
+chancery.summary: '{subject} gave {target} a budget of {tight_budget}, which is less than its callers have needed.'
 ---
 title: Certificate issuer in use is deleted
 id: 0b9e47a3-6c1d-4f28-8d35-7a4c9e2b6d08

@@ -77,6 +77,7 @@ detection:
     api.operation: [KeyService.UpdateKey, KmipService.UpdateKmipObject]
   setting:
     - unmapped.detail.old_names|exists: true
+    - unmapped.detail.old_groups|exists: true
     - unmapped.detail.new_state: [deactivated, compromised]
     - unmapped.detail.new_min_version|gt: 1
     - unmapped.detail.new_usage_limit_uses|exists: true
@@ -90,3 +91,21 @@ falsepositives:
 level: critical
 chancery.response: [revoke, quarantine]
 chancery.summary: '{subject} called {method} on {resources.uid}, which exposes, locks or unmarks a sensitive key.'
+---
+# Re-key is routine for some clients, so this has no response.
+title: Sensitive key is replaced
+id: 4c2e9a71-5d38-4b0f-a6c4-8e1f7b3d2a10
+description: A KMIP client moves the name of a sensitive key to a new key.
+status: stable
+tags: [attack.impact, attack.t1486]
+logsource:
+  product: chancery
+detection:
+  rekey:
+    api.operation: KmipService.CreateKmipObject
+    key_usage: sensitive
+    unmapped.detail.replaces|exists: true
+    unmapped.detail.new_names|exists: true
+  condition: rekey
+level: high
+chancery.summary: '{subject} moved the name of a sensitive key to {target}.'

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from . import kmip_tools, tools, ttlv
-from .process import TIMEOUT, free_port, run, wait_for
+from .process import TIMEOUT, Process, free_port, run, wait_for
 from .ttlv import T, attribute
 
 ENCRYPT_AND_DECRYPT = attribute("Cryptographic Usage Mask", 12)
@@ -41,6 +41,8 @@ class Client:
     tls_version: ssl.TLSVersion = None
     max_response_bytes: int = None
     connection: ssl.SSLSocket = None
+    # The server's process, if the address has only one.
+    server: Process = None
 
     @property
     def files(self):
@@ -186,11 +188,11 @@ def self_signed(directory, stem, *options, key="ec"):
     run(tools.require("openssl"), "req", "-x509", *algorithm, "-subj", f"/CN={stem}", *files, *options)
 
 
-def start_pykmip(cluster, name="pykmip"):
+def start_pykmip(cluster, name="pykmip", key="ec"):
     """Starts PyKMIP's server, which stops with `cluster`, and returns its client."""
     directory, port = cluster.directory / name, free_port()
-    self_signed(directory, "server", "-addext", "subjectAltName=IP:127.0.0.1")
-    self_signed(directory, "client", "-addext", "extendedKeyUsage=clientAuth")
+    self_signed(directory, "server", "-addext", "subjectAltName=IP:127.0.0.1", key=key)
+    self_signed(directory, "client", "-addext", "extendedKeyUsage=clientAuth", key=key)
     shutil.copy(directory / "server.crt", directory / "ca.crt")
     (directory / "client.pem").write_text("".join((directory / f"client.{end}").read_text() for end in ("crt", "key")))
     (directory / "policies").mkdir()
@@ -202,7 +204,7 @@ def start_pykmip(cluster, name="pykmip"):
     server = cluster.spawn(name, command, start_new_session=True)
     # It has child processes, and takes up to ten seconds to notice a signal.
     cluster.on_exit(os.killpg, server.child.pid, signal.SIGKILL)
-    client = Client(f"127.0.0.1:{port}", directory)
+    client = Client(f"127.0.0.1:{port}", directory, server=server)
     wait_for("PyKMIP's server", lambda: server.assert_running() or client.call("DISCOVER_VERSIONS"))
     return client
 

@@ -118,6 +118,12 @@ class KmipTest(unittest.TestCase):
         """A client that only this test uses."""
         return enroll(self.client_name)
 
+    def migrate(self, source, *flags, owner=None):
+        """Returns the action for each object."""
+        files = (part for pair in zip(("--cert", "--key", "--ca-file"), source.files) for part in pair)
+        flags = ["--from", source.address, *files, "--client", owner or self.client.principal, *flags]
+        return {item["path"]: item["action"] for item in cluster.json("migrate", "kmip", *flags)}
+
     def assert_fails(self, reason, call, *arguments):
         """Returns the message of the error."""
         with self.assertRaises(OperationFailed) as caught:
@@ -203,6 +209,19 @@ class Access(KmipTest):
         self.assert_audited(self.client, "deny", "revoked")
         with self.assertRaisesRegex(CommandFailed, "revoked"):
             enroll(self.client_name)
+
+    def test_thief_cannot_lock_or_hide_a_key_unnoticed(self):
+        client, identifier = self.client, self.client.create(name("orders"), attribute("Object Group", "mysql"))
+        client.on(identifier, "ACTIVATE")
+        start = T.ATTRIBUTE(T.ATTRIBUTE_NAME("Process Start Date"), ttlv.Item("ATTRIBUTE_VALUE", "DateTime", 2**33))
+        self.assert_fails("PERMISSION_DENIED", client.on, identifier, "ADD_ATTRIBUTE", start)
+        client.on(identifier, "MODIFY_ATTRIBUTE", attribute("Name", T.NAME_VALUE("orders"), T.NAME_TYPE("URI")))
+        self.assertEqual(client.locate(name("orders")), [identifier])
+        client.on(identifier, "DELETE_ATTRIBUTE", T.ATTRIBUTE_NAME("Object Group"))
+        self.assert_audited(client, "allow", "old_groups", "mysql")
+        cluster.cli("key", "update", identifier, "--label", "sensitive=true")
+        client.on(identifier, "REKEY")
+        wait_for("a finding", lambda: "moved the name" in json.dumps(cluster.json("security", "finding", "list")))
 
     def test_unknown_certificate_is_refused(self):
         identifier, stranger = self.client.create(), self.client.using(directory=cluster.directory / "stranger")
@@ -359,6 +378,13 @@ class Administration(KmipTest):
         for verb in ("restore", "enable"):
             approved(lambda: cluster.cli("key", verb, identifier))
         self.assertEqual(client.get(identifier), key)
+
+        step("a move needs approval")
+        source = kmip.start_pykmip(cluster, "approved-source")
+        moved = source.register(kmip.secret_data(b"password"))
+        self.assertRaisesRegex(CommandFailed, "approval", self.migrate, source, owner="approved")
+        approved(lambda: self.migrate(source, owner="approved"))
+        self.assertEqual(client.get(moved), b"password")
 
         step("one admin cannot become the client, but can stop it")
         with self.assertRaisesRegex(CommandFailed, "approval"):
@@ -696,17 +722,13 @@ class Migration(KmipTest):
         reads += [kmip_clients.store_with_mongodb(source), kmip_clients.store_with_kmip_go(source)]
         source.revoke(source.create(name("stolen")), "KEY_COMPROMISE")
 
-        def migrate(client_name, *flags):
-            files = (part for pair in zip(("--cert", "--key", "--ca-file"), source.files) for part in pair)
-            report = cluster.json("migrate", "kmip", "--from", source.address, *files, "--client", client_name, *flags)
-            return {item["path"]: item["action"] for item in report}
-
+        migrate = functools.partial(self.migrate, source, owner=self.client_name)
         identifiers = source.locate()
         self.assertEqual((len(identifiers), self.client.locate()), (5, []))
-        self.assertEqual(migrate(self.client_name, "--dry-run"), dict.fromkeys(identifiers, "create"))
+        self.assertEqual(migrate("--dry-run"), dict.fromkeys(identifiers, "create"))
         self.assertEqual(self.client.locate(), [])
-        self.assertEqual(migrate(self.client_name), dict.fromkeys(identifiers, "create"))
-        self.assertEqual(migrate(self.client_name), dict.fromkeys(identifiers, "unchanged"))
+        self.assertEqual(migrate(), dict.fromkeys(identifiers, "create"))
+        self.assertEqual(migrate(), dict.fromkeys(identifiers, "unchanged"))
         kept = ("Name", "State", "Object Type", "Initial Date")
         for identifier in identifiers:
             self.assertEqual(self.client.get(identifier), source.get(identifier))
@@ -719,6 +741,40 @@ class Migration(KmipTest):
         self.assert_audited(self.client, "allow", "ExportKmipObject", "Get?id=1")
         self.assert_fails("ITEM_NOT_FOUND", enroll("bystander").get, "1")
 
+    def test_locate_keeps_its_order(self):
+        source = kmip.start_pykmip(cluster, "ordered")
+        # As text, the identifier 10 comes before 9.
+        for _ in range(11):
+            source.create()
+        self.migrate(source)
+        self.assertEqual(self.client.locate(), source.locate())
+
+    def test_move_does_not_take_a_name_and_its_key_can_be_replaced(self):
+        source = kmip.start_pykmip(cluster, "clashing")
+        moved, own = source.create(name("invoices")), self.client.create(name("invoices"))
+        source.on(moved, "ACTIVATE")
+        self.assertRaisesRegex(CommandFailed, f"already finds .*{own}", self.migrate, source)
+        self.assertEqual(self.client.locate(), [own])
+        self.client.on(own, "DESTROY")
+        self.assertEqual(self.migrate(source), {moved: "create"})
+        self.client.on(self.client.on(moved, "REKEY")["UNIQUE_IDENTIFIER"], "ENCRYPT", CBC, T.DATA(b"data"))
+
+    def test_openssl_reaches_and_verifies_a_server_with_only_cbc(self):
+        source = kmip.start_pykmip(cluster, "rsa", key="rsa:2048")
+        identifier = source.register(kmip.secret_data(secret := bytes(range(256)) + b"\nQ\r\n"))
+        self.assertRaisesRegex(CommandFailed, "add `--openssl`", self.migrate, source)
+        for wrong in ("other.example.org", "127.0.0.2"):
+            self.assertRaisesRegex(CommandFailed, "mismatch", self.migrate, source, "--openssl", "--server-name", wrong)
+        distrusting = source.using(directory=shutil.copytree(source.directory, cluster.directory / "distrusting"))
+        kmip.self_signed(distrusting.directory, "ca")
+        self.assertRaisesRegex(CommandFailed, "certificate verify failed", self.migrate, distrusting, "--openssl")
+        self.assertEqual(self.migrate(source, "--openssl"), {identifier: "create"})
+        self.assertEqual(self.client.get(identifier), secret)
+
+        step("a server that has only a common name, and closes each connection")
+        with kmip.limited_server(source) as server:
+            self.assertEqual(self.migrate(server, "--openssl", "--server-name", "ca"), {identifier: "unchanged"})
+
     def test_no_object_is_missed_or_confused(self):
         source = kmip.start_pykmip(cluster, "limited")
         secret = source.register(kmip.secret_data(b"first password"))
@@ -729,13 +785,11 @@ class Migration(KmipTest):
         expected = {opaque: "fail"} | dict.fromkeys([secret, *keys], "create")
 
         def migrate(server, *flags):
-            files = (part for pair in zip(("--cert", "--key", "--ca-file"), server.files) for part in pair)
             with self.assertRaises(CommandFailed) as caught:
-                cluster.json("migrate", "kmip", "--from", server.address, *files, "--client", owner, *flags)
+                self.migrate(server, *flags)
             done = caught.exception.done
             return {item["path"]: item["action"] for item in json.loads(done.stdout)}, done.stderr
 
-        owner = self.client.principal
         for limits, also_fails, warns in (
             ({"page": 2}, {}, False),
             ({"ignores_offset": True}, {}, True),
@@ -753,6 +807,34 @@ class Migration(KmipTest):
         other.create(), other.create(name("key-0"))
         self.assertEqual(migrate(other)[0], {secret: "fail", opaque: "create", keys[0]: "fail"})
         self.assertEqual(self.client.get(secret), b"first password")
+
+
+class Nodes(KmipTest):
+    def test_own_certificate_and_compromise_recovery(self):
+        with Cluster(kmip=True) as own:
+            own.init()
+            (node,) = own.nodes
+            client = kmip.enroll(own, "db", node.kmip)
+            key = client.get(identifier := client.create(name("orders")))
+
+            step("a recovery keeps the objects, but replaces the API root and revokes the certificate")
+            own.cli("cluster", "recovery", "start")
+            pins = wait_for("new keys", lambda: own.json("cluster", "recovery", "show-pins", "--data-dir", node.data))
+            own.cli("context", "pin", "set", "--cluster-key", pins["cluster_key_hash"])
+            renewed = kmip.enroll(own, "db", node.kmip, directory="renewed")
+            self.assertEqual(wait_for("the new root", lambda: renewed.get(identifier)), key)
+            shutil.copy(renewed.directory / "ca.crt", client.directory)
+            self.assert_fails("AUTHENTICATION_NOT_SUCCESSFUL", client.get, identifier)
+            self.assertIn(identifier, json.dumps(own.json("cluster", "recovery", "status")["exposed_resources"]))
+
+            step("the node presents an RSA certificate of its own")
+            extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:false"]
+            kmip.self_signed(renewed.directory, "ca", *extensions, key="rsa:2048")
+            node.config = f'[tls]\ncertificate = "{renewed.directory}/ca.crt"\nkey = "{renewed.directory}/ca.key"\n'
+            node.restart()
+            with renewed.using(tls_version=ssl.TLSVersion.TLSv1_2).session() as session:
+                self.assertIn("ECDHE-RSA", session.connection.cipher()[0])
+                self.assertEqual(session.get(*session.locate(name("orders"))), key)
 
 
 class Oasis(KmipTest):

@@ -1,12 +1,13 @@
 //! `chancery migrate kmip`: copies one client's objects from another KMIP server (docs/operate/kmip.md).
 
+mod connector;
 mod server;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_client::Client;
 use chancery_client::proto::access::v1::ListLoginRolesRequest;
-use chancery_client::proto::kms::v1::{GetKeyRequest, ImportKmipObjectRequest, Key};
+use chancery_client::proto::kms::v1::{GetKeyRequest, ImportKmipObjectRequest, Key, ListKeysRequest};
 use clap::Args;
 use cli_common::input::pagination::fetch_all;
 use cli_common::input::values::now;
@@ -14,9 +15,11 @@ use cli_common::output::progress::Progress;
 use cli_common::{Context, Exit, Failure};
 use kms::CheckValue;
 use kms::kmip::{Attribute, KmipMaterial, KmipObject, ObjectType, Tag, attribute, key_name};
+use transport::pki_file::PkiFile;
 use types::{LoginRoleName, Principal, Reason, Refusal, SpiffeId};
 
-use self::server::{KmipServer, Operation, ServerArgs};
+use self::connector::ServerArgs;
+use self::server::{KmipServer, Operation};
 use crate::report::{Action, Item, Report};
 
 /// The values of `State` for an object that is destroyed, and for one that is also compromised.
@@ -38,6 +41,10 @@ struct Destination {
     parent: String,
     owner: Principal,
     is_dry_run: bool,
+    /// Approvers see the hash of an import. This secret, the same in each run, keeps them from guessing a password.
+    salt: [u8; 32],
+    /// The client's keys here that the other server does not have, by each of their KMIP names.
+    other_keys: BTreeMap<String, String>,
 }
 
 /// Runs `migrate kmip`.
@@ -47,7 +54,8 @@ pub(super) async fn run(args: KmipArgs, context: &Context) -> Result<(), Failure
     let owner = find_owner(&client, &args.client).await?;
     let namespace = context.explicit_namespace().cloned().or_else(|| owner.namespace_in_path());
     let parent = namespace.map_or_else(|| context.parent(), |namespace| format!("namespaces/{namespace}"));
-    let destination = Destination { client, parent, owner: Principal::Workload(owner), is_dry_run: context.dry_run() };
+    let private_key = PkiFile::open_secret(&args.server.key)?.parse(crypto::pki_file::private_key)?;
+    let (owner, salt) = (Principal::Workload(owner), crypto::hash::sha256(private_key.expose()));
 
     let mut server = KmipServer::connect(args.server, context.timeout()).await?;
     let (identifiers, total) = server.locate_all().await?;
@@ -55,13 +63,16 @@ pub(super) async fn run(args: KmipArgs, context: &Context) -> Result<(), Failure
         let failure = Failure::new(Exit::NotFound, "the server has no objects for this certificate");
         return Err(failure.hint("pass the `--cert` and `--key` with which the client uses that server"));
     }
+    let other_keys = find_other_keys(&client, &parent, &owner, &identifiers).await?;
+    let destination = Destination { client, parent, owner, is_dry_run: context.dry_run(), salt, other_keys };
     let (count, mut items) = (identifiers.len(), Vec::new());
     if let Some(total) = total.filter(|total| usize::try_from(*total).is_ok_and(|total| total > count)) {
         let message = format!("the server has {total} objects, but listed only {count}: raise its limit for Locate");
         items.push(Item::failed("list", "Locate", &Failure::new(Exit::Failed, message)));
     }
     let (progress, mut outage) = (Progress::items(count as u64, "objects"), None);
-    for identifier in &identifiers {
+    // Locate returns the last import first, and a client may take the first result as its current key.
+    for identifier in identifiers.iter().rev() {
         // If either side is down, each remaining object would wait for the same timeout.
         let result = match outage {
             None => destination.copy(&mut server, identifier).await,
@@ -91,6 +102,25 @@ async fn find_owner(client: &Client, text: &str) -> Result<SpiffeId, Failure> {
     SpiffeId::parse(&id).map_err(|_| Failure::new(Exit::Usage, "`--client` must be a client's name or a SPIFFE ID"))
 }
 
+/// Returns the keys of `owner` that have none of `identifiers` and are not destroyed, by each of their KMIP names.
+async fn find_other_keys(
+    client: &Client,
+    parent: &str,
+    owner: &Principal,
+    identifiers: &[String],
+) -> Result<BTreeMap<String, String>, Failure> {
+    let filter = format!("kmip.owner=\"{owner}\"");
+    let request = ListKeysRequest { parent: parent.to_owned(), filter, ..Default::default() };
+    let (identifiers, mut found) = (BTreeSet::from_iter(identifiers), BTreeMap::new());
+    for key in fetch_all(request, &client.keys()).await? {
+        let object = key.kmip.unwrap_or_default();
+        if key.destroy_time.or(key.scheduled_destroy_time).is_none() && !identifiers.contains(&object.identifier) {
+            found.extend(object.names.into_iter().map(|name| (name, key.name.clone())));
+        }
+    }
+    Ok(found)
+}
+
 impl Destination {
     /// Imports one object, or compares it with its earlier copy.
     async fn copy(&self, server: &mut KmipServer, identifier: &str) -> Result<Item, Failure> {
@@ -109,7 +139,8 @@ impl Destination {
         }
         let response = server.call(Operation::Get, selector).await?;
         let object = response.all(Tag::SYMMETRIC_KEY).chain(response.all(Tag::SECRET_DATA)).next();
-        let object = object.ok_or_else(unsupported)?.encode();
+        let object = object.ok_or_else(unsupported)?;
+        let object = object.tag.with([object.fields(), &[Tag::DATA.with(self.salt.to_vec())]].concat()).encode();
 
         let name = key_name(&self.owner, identifier).map_err(Failure::from_item_refusal)?;
         let names: Vec<String> = attributes.iter().filter_map(Attribute::name_value).collect();
@@ -121,6 +152,11 @@ impl Destination {
                 item.action = Action::Unchanged;
             }
             Err(error) if error.reason() == Some(Reason::NotFound) => {
+                let mut names = attributes.iter().filter_map(Attribute::unique_name);
+                if let Some((name, key)) = names.find_map(|name| self.other_keys.get_key_value(&name)) {
+                    let message = format!("the name `{name}` already finds {key}: have the client rename one of them");
+                    return Err(Failure::new(Exit::Conflict, message));
+                }
                 let request = ImportKmipObjectRequest {
                     parent: self.parent.clone(),
                     identifier: identifier.to_owned(),
@@ -141,7 +177,7 @@ impl Destination {
     fn compare(&self, key: &Key, object: &[u8], attributes: Vec<Attribute>) -> Result<Vec<String>, Refusal> {
         let conflict = |text: &str| Err(Refusal::new(Reason::AlreadyExists, format!("{} {text}", key.name)));
         if key.destroy_time.or(key.scheduled_destroy_time).is_some() {
-            return conflict("is destroyed, or scheduled for destruction");
+            return conflict("was destroyed here: destroy it on the other server too, or run `chancery key restore`");
         }
         let (copy, material) = (key.kmip.clone().unwrap_or_default(), KmipMaterial::decode(object, &attributes)?);
         let secret = material.to_new_material()?.secret;
@@ -161,6 +197,7 @@ impl Destination {
             return conflict(&format!("already has this identifier, but differs in: {}", different.join(", ")));
         }
         let (here, there) = (copy.state, source.state(now()).to_string());
-        Ok(Vec::from_iter((here != there).then(|| format!("it is {there} on the other server, but {here} here"))))
+        let warning = format!("it is {there} on the other server, but {here} here: only the client can change that");
+        Ok(Vec::from_iter((here != there).then_some(warning)))
     }
 }

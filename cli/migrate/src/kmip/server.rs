@@ -2,23 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Args;
 use cli_common::output::note;
 use cli_common::{Exit, Failure};
 use kms::kmip::Tag;
 use kms::kmip::ttlv::{HEADER_BYTES, Item, structure_length};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use transport::{Address, https, pki_file};
+use transport::Address;
 use zeroize::Zeroizing;
+
+use super::connector::{Connector, ServerArgs, Stream};
 
 /// Enough for [`OBJECTS_MAX`] identifiers of a usual length.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
@@ -26,26 +20,6 @@ const OBJECTS_MAX: i32 = 1_000_000;
 const PAGE_ITEMS: i32 = 1_000;
 /// The `Storage Status Mask` for objects that are online or archived.
 const ANY_STORAGE: i32 = 3;
-
-/// Selects the server, and the credentials for it.
-#[derive(Args, Debug)]
-pub(super) struct ServerArgs {
-    /// Address of the other server, usually with port 5696
-    #[arg(long, value_name = "HOST:PORT", value_parser = Address::parse)]
-    from: Address,
-    /// The client's certificate for that server
-    #[arg(long, value_name = "FILE")]
-    cert: PathBuf,
-    /// The private key of --cert, with mode 0600
-    #[arg(long, value_name = "FILE")]
-    key: PathBuf,
-    /// The CAs of that server, or its own certificate, which then needs no host name
-    #[arg(long, value_name = "FILE")]
-    ca_file: PathBuf,
-    /// The name in that server's certificate [default: HOST]
-    #[arg(long, value_name = "NAME")]
-    server_name: Option<String>,
-}
 
 /// The values of `Operation` that we send.
 #[derive(Clone, Copy, Debug)]
@@ -59,26 +33,17 @@ pub(super) enum Operation {
 /// A connection to the source.
 pub(super) struct KmipServer {
     address: Address,
-    name: ServerName<'static>,
-    tls: TlsConnector,
+    connector: Connector,
     timeout: Duration,
     minor_version: i32,
-    stream: Option<TlsStream<TcpStream>>,
+    stream: Option<Box<dyn Stream>>,
 }
 
 impl KmipServer {
     /// Connects, and selects the newest version from 1.0 to 1.4 that the server has.
     pub(super) async fn connect(args: ServerArgs, timeout: Duration) -> Result<Self, Failure> {
-        let usage = |error: &dyn std::fmt::Display| Failure::new(Exit::Usage, error.to_string());
-        let verifier = ca::tls::WebVerifier::new(pki_file::certificates(&args.ca_file)?).with_any_name_if_listed();
-        let mut tls = Arc::unwrap_or_clone(https::tls_from_verifier(Arc::new(verifier)).map_err(|it| usage(&it))?);
-        // Comparing the key with the certificate would refuse X.509 version 1, which many servers accept.
-        let identity = CertifiedKey::new(pki_file::certificates(&args.cert)?, pki_file::signing_key(&args.key)?);
-        tls.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
-        let name = ServerName::try_from(args.server_name.unwrap_or_else(|| args.from.host().into_owned()));
-        let name = name.map_err(|_| usage(&"`--server-name` must be a DNS name or an IP address"))?;
-        let tls = Arc::new(tls).into();
-        let mut server = Self { address: args.from, name, tls, timeout, minor_version: 1, stream: None };
+        let connector = Connector::new(&args)?;
+        let mut server = Self { address: args.from, connector, timeout, minor_version: 1, stream: None };
 
         // Version 1.0 has no Discover Versions. If something else is wrong, the next call reports it.
         let offered = server.call(Operation::DiscoverVersions, (0..=4).rev().map(version).collect()).await;
@@ -87,28 +52,30 @@ impl KmipServer {
         Ok(server)
     }
 
-    /// Returns the identifiers of all objects that the client can locate, and their number if the server states it.
-    pub(super) async fn locate_all(&mut self) -> Result<(BTreeSet<String>, Option<i32>), Failure> {
-        let (mut found, mut last) = (BTreeSet::new(), None);
+    /// Returns the identifiers of the client's objects in the server's order, and their number if it states that.
+    pub(super) async fn locate_all(&mut self) -> Result<(Vec<String>, Option<i32>), Failure> {
+        let (mut found, mut seen) = (Vec::<String>::new(), BTreeSet::<String>::new());
         // Version 1.3 added paging. The pages overlap by one, which shows if the server ignores the offset, or if the
         // list has shifted.
         while self.minor_version >= 3 && found.len() < OBJECTS_MAX as usize {
             let offset = i32::try_from(found.len().saturating_sub(1)).ok();
             let Ok((page, total)) = self.locate(PAGE_ITEMS, offset).await else { break };
-            let mut new = page.iter();
-            if last.is_some() && new.next() != last.as_ref() {
+            let mut new = page.into_iter();
+            if !found.is_empty() && new.next().as_ref() != found.last() {
                 break;
             }
             if new.len() == 0 {
                 return Ok((found, total));
             }
-            if !new.all(|identifier| found.insert(identifier.clone())) {
+            seen.extend(new.clone());
+            found.extend(new);
+            if seen.len() < found.len() {
                 break;
             }
-            last = page.last().cloned();
         }
         let (all, total) = self.locate(OBJECTS_MAX, None).await?;
-        found.extend(all);
+        seen.clear();
+        let found: Vec<String> = all.into_iter().chain(found).filter(|each| seen.insert(each.clone())).collect();
         if total.is_none() {
             let count = found.len();
             note(&format!("warning: the server cannot page, and may have cut its list of {count}: compare the number"));
@@ -129,13 +96,8 @@ impl KmipServer {
             response = tokio::time::timeout(timeout, self.exchange(&request)).await;
         }
         let response = response.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| {
-            let hint = if error.to_string().contains("HandshakeFailure") {
-                "check `--cert`, and that the server has ECDHE with AES-GCM, for which PyKMIP needs an ECDSA key"
-            } else {
-                "check `--from`, `--cert` and `--key`; `--ca-file` can also hold the server's own certificate"
-            };
             Failure::new(Exit::Unavailable, format!("no response from the KMIP server at {}: {error}", self.address))
-                .hint(hint)
+                .hint(self.connector.hint(&error))
         })?;
         let response = Item::decode(&response).map_err(Failure::from_item_refusal)?;
         let item: &Item = response.required(Tag::BATCH_ITEM).map_err(Failure::from_item_refusal)?;
@@ -163,7 +125,7 @@ impl KmipServer {
     async fn exchange(&mut self, request: &[u8]) -> io::Result<Zeroizing<Vec<u8>>> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
-            None => self.tls.connect(self.name.clone(), TcpStream::connect(self.address.as_str()).await?).await?,
+            None => self.connector.connect().await?,
         };
         stream.write_all(request).await?;
         stream.flush().await?;

@@ -81,7 +81,8 @@ attributes! {
     OPERATION_POLICY_NAME = "Operation Policy Name", Creation, Text;
     ORIGINAL_CREATION_DATE = "Original Creation Date", Creation, DateTime;
     ACTIVATION_DATE = "Activation Date", PreActive, DateTime;
-    PROCESS_START_DATE = "Process Start Date", Active, DateTime;
+    // A later change could block Decrypt for good.
+    PROCESS_START_DATE = "Process Start Date", PreActive, DateTime;
     PROTECT_STOP_DATE = "Protect Stop Date", Active, DateTime;
     DEACTIVATION_DATE = "Deactivation Date", Active, DateTime;
     CONTACT_INFORMATION = "Contact Information", Single, Text;
@@ -98,6 +99,9 @@ attributes! {
 /// The attributes that have the same value for every object, because Get returns any key in the clear.
 pub(super) const CONSTANTS: [(&str, bool); 4] =
     [(SENSITIVE, false), (ALWAYS_SENSITIVE, false), (EXTRACTABLE, true), (NEVER_EXTRACTABLE, false)];
+
+/// PyKMIP gives these names to every object that its user does not name, so they need not be unique.
+const DEFAULT_NAMES: [&str; 2] = ["Symmetric Key", "Secret Data"];
 
 impl Attribute {
     /// Creates an attribute with index zero.
@@ -149,6 +153,12 @@ impl Attribute {
         item.required::<&str>(Tag::NAME_VALUE).ok().map(str::to_owned)
     }
 
+    /// Like [`Self::name_value`], if only one object of a client may have that name.
+    #[must_use]
+    pub fn unique_name(&self) -> Option<String> {
+        self.name_value().filter(|name| !DEFAULT_NAMES.contains(&name.as_str()))
+    }
+
     /// Returns whether `other` has the same name and value.
     #[must_use]
     pub fn is_same_as(&self, other: &Self) -> bool {
@@ -186,12 +196,12 @@ impl Attribute {
     }
 
     /// Returns whether this attribute satisfies one that Locate asks for (§4.9). A mask needs only the requested bits,
-    /// and a structure only the requested fields.
+    /// and a structure only the requested fields. A name needs only its text, so a change of its type hides nothing.
     pub(super) fn satisfies(&self, wanted: &Self) -> bool {
         if self.name != wanted.name {
             return false;
         }
-        if self.value == wanted.value {
+        if self.value == wanted.value || self.name_value().is_some_and(|text| wanted.name_value() == Some(text)) {
             return true;
         }
         match (self.item().value, wanted.item().value) {

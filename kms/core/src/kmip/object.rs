@@ -20,8 +20,6 @@ const INDEXED: [&str; 6] = [
     attribute::OBJECT_GROUP,
     attribute::OBJECT_TYPE,
 ];
-/// PyKMIP gives these names to every object that its user does not name, so they need not be unique.
-const DEFAULT_NAMES: [&str; 2] = ["Symmetric Key", "Secret Data"];
 /// The values of `Revocation Reason Code` for a compromised key and a compromised CA.
 const COMPROMISE_REASONS: [u32; 2] = [2, 3];
 /// The values of `Link Type` from an old key to its replacement, and back.
@@ -173,6 +171,9 @@ impl KmipObject {
     /// number of seconds until it becomes active, and moves the other dates along.
     #[must_use]
     pub fn replacement_attributes(&self, requested: Vec<Attribute>, offset: Option<u32>, now: Time) -> Vec<Attribute> {
+        // Some servers report that an object is active, but not since when.
+        let has_date = self.attributes.iter().chain(&requested).any(|each| each.name == attribute::ACTIVATION_DATE);
+        let offset = offset.or((self.is_imported && self.state != KmipState::PreActive && !has_date).then_some(0));
         let activation = offset.map(|offset| seconds(now).saturating_add(offset.into()));
         let shift =
             activation.zip(self.date(attribute::ACTIVATION_DATE)).map_or(0, |(new, old)| new.saturating_sub(old));
@@ -180,7 +181,7 @@ impl KmipObject {
             (attribute::LINK | attribute::ORIGINAL_CREATION_DATE, _) | (_, Access::Server) => None,
             (name, access) if access != Access::Multiple && requested.iter().any(|other| other.name == name) => None,
             (attribute::ACTIVATION_DATE, _) if activation.is_some() => None,
-            (name, Access::Active) => {
+            (name, Access::Active) | (name @ attribute::PROCESS_START_DATE, _) => {
                 // A replacement that has already ended would be of no use.
                 let date = attribute.read::<i64>()?.saturating_add(shift);
                 (date > seconds(now)).then(|| Attribute::new(name, date))
@@ -277,10 +278,15 @@ impl KmipObject {
         self.attributes.iter().filter_map(Attribute::name_value)
     }
 
+    /// Returns its values of `Object Group`.
+    pub fn groups(&self) -> impl Iterator<Item = String> + '_ {
+        let groups = self.attributes.iter().filter(|attribute| attribute.name == attribute::OBJECT_GROUP);
+        groups.filter_map(|group| group.item().read::<&str>().ok().map(str::to_owned))
+    }
+
     /// Returns the names that no other object of its owner may have.
     pub fn unique_names(&self) -> impl Iterator<Item = &Attribute> {
-        let is_unique = |name: String| !DEFAULT_NAMES.contains(&name.as_str());
-        self.attributes.iter().filter(move |attribute| attribute.name_value().is_some_and(is_unique))
+        self.attributes.iter().filter(|attribute| attribute.unique_name().is_some())
     }
 
     /// Returns the terms under which the index has the object. See [`search_term`].
@@ -399,7 +405,9 @@ impl KmipObject {
     fn revoke(&mut self, details: &[Attribute], now: Time) -> Result<(), Refusal> {
         let find = |name: &str| details.iter().find(|detail| detail.name == name);
         let reason = find(attribute::REVOCATION_REASON).ok_or_else(|| Refusal::invalid("the reason is missing"))?;
-        if COMPROMISE_REASONS.contains(&reason.item().required(Tag::REVOCATION_REASON_CODE)?) {
+        if COMPROMISE_REASONS.contains(&reason.item().required(Tag::REVOCATION_REASON_CODE)?)
+            && self.state != KmipState::Compromised
+        {
             let occurred = find(attribute::COMPROMISE_OCCURRENCE_DATE).and_then(Attribute::read::<i64>);
             let occurred = occurred.or(self.date(attribute::INITIAL_DATE)).unwrap_or(0);
             self.set(Attribute::new(attribute::COMPROMISE_OCCURRENCE_DATE, occurred));

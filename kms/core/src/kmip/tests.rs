@@ -315,6 +315,8 @@ fn revocation_records_its_dates_and_keeps_the_first_reason() {
     let compromised = deactivated.changed(&revoke(KEY_COMPROMISE), at(2_000)).expect("is accepted");
     let dates = [COMPROMISE_OCCURRENCE_DATE, COMPROMISE_DATE, LAST_CHANGE_DATE].map(|name| compromised.date(name));
     assert_eq!(dates, [Some(CREATED), Some(2_000), Some(2_000)]);
+    let repeated = compromised.changed(&revoke(KEY_COMPROMISE), at(3_000)).expect("is accepted");
+    assert_eq!(repeated.date(COMPROMISE_DATE), Some(2_000));
     assert_eq!(reason(deactivated.changed(&KmipChange::Revoke(Vec::new()), at(2_000))), Some(Reason::InvalidArgument));
 }
 
@@ -348,6 +350,7 @@ fn state_decides_which_attributes_can_change() {
         (KmipChange::Modify(mask), [false; 4]),
         (KmipChange::Modify(start), [true, false, false, false]),
         (KmipChange::Modify(stop.clone()), [true, true, false, false]),
+        (KmipChange::Add(date(PROCESS_START_DATE, 9_000)), [true, false, false, false]),
         (KmipChange::Delete(stop), [false; 4]),
         (KmipChange::Add(contact.clone()), [false; 4]),
         (KmipChange::Modify(contact.clone()), [true; 4]),
@@ -428,6 +431,8 @@ fn import_keeps_the_state_and_attributes_of_the_other_server() {
     assert_eq!([DIGEST, SENSITIVE, INITIAL_DATE].map(|name| instances(&object, name).len()), [0, 1, 1]);
 
     let key = symmetric_key(&bytes(KEY));
+    let active = import(&key, vec![Attribute::new(STATE, 2_u32)]).expect("imports");
+    assert_eq!(rekey(&active, Vec::new(), None).state(at(2_000)), Active);
     assert_eq!(reason(import(&key, vec![Attribute::new(STATE, 5_u32)])), Some(Reason::InvalidArgument));
     assert_eq!(reason(import(&key, vec![Attribute::new(SENSITIVE, true)])), Some(Reason::Unimplemented));
 }
@@ -488,6 +493,7 @@ fn locate_matches_by_the_rules_of_the_specification_and_the_index_finds_each_mat
         (Vec::new(), true),
         (vec![name("b"), name("a")], true),
         (vec![Attribute::new(NAME, vec![Tag::NAME_VALUE.with("a")])], true),
+        (vec![Attribute::new(NAME, vec![Tag::NAME_VALUE.with("a"), Tag::NAME_TYPE.with(2_u32)])], true),
         (vec![name("a"), group("other")], false),
         (vec![group("g"), Attribute::new(OBJECT_TYPE, 2_u32)], true),
         (vec![Attribute::new(OBJECT_TYPE, 7_u32)], false),

@@ -180,6 +180,7 @@ fn read_item(input: &mut &[u8], depth: usize) -> Option<Item> {
             while !body.is_empty() {
                 fields.push(read_item(&mut body, depth)?);
             }
+            fields.shrink_to_fit();
             Value::Structure(fields)
         }
         2 => Value::Integer(i32::from_be_bytes(body.try_into().ok()?)),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ::kms::kmip::{Attribute, Cipher, CipherText, KmipChange, KmipMaterial, KmipObject, KmipState, attribute};
+use ::kms::kmip::{Attribute, Cipher, CipherText, KmipChange, KmipMaterial, KmipObject, KmipState};
 use ::kms::wrapping::MaterialWrapContext;
 use ::kms::{KeyMaterial, KeySettings};
 use audit::Detail;
@@ -52,6 +52,7 @@ impl Mutation<KmsFeature> for wire::CreateKmipObjectRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        check_port(context.caller)?;
         let (owner, now) = (context.caller.principal.clone(), effective_time(context.state));
         let (namespace, name) = self.target(context.caller)?.key()?;
         let (mut attributes, mut replaces, mut settings) = (parse(&self.attributes)?, None, KeySettings::default());
@@ -129,6 +130,7 @@ macro_rules! change_object {
             fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
                 let (namespace, name) = self.target(context.caller)?.key()?;
                 let (_, object) = context.state.kmip_object(&namespace, &name)?;
+                check_port(context.caller)?;
                 if Self::ACTION == Action::DestroyKmipObject {
                     check_owner(object, &context.caller.principal)?;
                 }
@@ -164,7 +166,7 @@ impl Query<KmsFeature> for wire::LocateKmipObjectsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::LocateKmipObjectsResponse, Detail), Refusal> {
         let criteria = parse(&self.attributes)?;
         let mut found = wire::LocateKmipObjectsResponse::default();
-        if criteria.iter().any(|criterion| criterion.name == attribute::NAME) {
+        if criteria.iter().any(|criterion| criterion.unique_name().is_some()) {
             found = locate(context, &context.state, &self, &criteria).await?;
         }
         if found.identifiers.is_empty() {
@@ -265,6 +267,15 @@ fn accesses(actions: &[Action], state: &State, caller: &Caller, target: &Target)
     let object = target.key().ok().and_then(|(namespace, name)| state.key(&namespace, &name)?.kmip.as_deref());
     let shared = object.filter(|object| object.owner != caller.principal).map(|_| Action::UseSharedKmipObject);
     actions.iter().copied().chain(shared).map(|action| Access::new(action, target)).collect()
+}
+
+/// Refuses a workload's change through another API. There it could choose an identifier that takes the key name of
+/// another client's import, and a token of a client's login role would stand in for its certificate.
+fn check_port(caller: &Caller) -> Result<(), Refusal> {
+    if caller.front_end != FrontEnd::Kmip && matches!(caller.principal, Principal::Workload(_)) {
+        return Err(Refusal::new(Reason::WrongPurpose, "a workload changes KMIP objects only through the KMIP port"));
+    }
+    Ok(())
 }
 
 /// Refuses to replace or destroy an object that is only shared with `caller`. A tenant changes its policies alone, so

@@ -105,7 +105,10 @@ fn acts_against_a_kmip_object_in_use_are_reported() {
         ("UpdateKmipObject", json!({"new_state": "active", "sensitive": 1}), None),
         ("UpdateKmipObject", json!({"old_names": "disk", "sensitive": 1}), unmarked),
         ("DestroyKmipObject", json!({"sensitive": 1}), unmarked),
+        ("UpdateKmipObject", json!({"old_groups": "mysql"}), Some("ransomware medium")),
+        ("CreateKmipObject", json!({"replaces": "k", "new_names": "n", "sensitive": 1}), Some("sensitive-key high")),
         ("ExportKmipObject", json!({}), Some("first-use medium")),
+        ("EncryptWithKmipObject", json!({"sensitive": 1}), Some("sensitive-key high with steps")),
         ("ExportKmipObject", json!({"sensitive": 1}), Some("sensitive-key high with steps")),
     ] {
         let found = Harness::new().call(THIEF, &format!("KmipService.{action}"), KEY, details.clone());
@@ -204,6 +207,65 @@ fn user_of_a_sensitive_key_is_reported_until_another_identity_accepts_it() {
         harness.call(resolver, "FindingService.ResolveFinding", "findings/1", details);
         assert_eq!(decrypt(&mut harness).is_empty(), is_accepted, "{resolver} {verdict}");
     }
+}
+
+#[test]
+fn benign_verdict_does_not_accept_the_key_of_another_credential() {
+    for (credential, keys, is_accepted) in [("token:1", "", true), ("token:2", KEY, true), ("token:2", "other", false)]
+    {
+        let mut harness = Harness::new();
+        harness.call(THIEF, "CryptoService.Decrypt", KEY, json!({"sensitive": 1}));
+        let time = at(harness.second).0;
+        let details = json!({"rule": "sensitive-key", "subject": THIEF, "subject_credential": credential, "keys": keys,
+            "verdict": "benign", "first_event_ms": time, "last_event_ms": time});
+        harness.call(ADMIN, "FindingService.ResolveFinding", "findings/1", details);
+        let found = harness.call(THIEF, "CryptoService.Decrypt", KEY, json!({"sensitive": 1}));
+        assert_eq!(found.is_empty(), is_accepted, "{credential} {keys}");
+    }
+}
+
+#[test]
+fn batch_in_which_every_item_fails_is_not_a_use() {
+    let (action, details) =
+        ("CryptoService.BatchDecrypt", json!({"sensitive": 1, "items": 2, "reasons": "a:INVALID_CIPHERTEXT"}));
+    assert_eq!(Harness::new().call(WEB, action, KEY, details.clone()), NONE);
+    assert_eq!(Harness::new().call(WEB, action, KEY, json!({"sensitive": 1, "items": 0})), NONE);
+    let config = Config { canaries: [(KEY.to_owned(), at(0))].into(), ..Config::default() };
+    let found = crate::testing::alerts(config, [record(1, WEB, action, KEY, "", details)]);
+    assert!(matches!(&found[..], [alert] if alert.steps.is_empty()), "{found:?}");
+}
+
+#[test]
+fn budget_below_the_usual_use_is_reported() {
+    for (budget, expected) in [("1/1d", Some("ransomware medium")), ("60/1m", None)] {
+        let mut harness = Harness::new();
+        (3..10).for_each(|minute| harness.decrypt(minute * 60, "token:own", |_| KEY.to_owned(), 20));
+        harness.second = 600;
+        let found = harness.call(ADMIN, "KeyService.UpdateKey", KEY, json!({"new_shared_budget": budget}));
+        assert_eq!(found, Vec::from_iter(expected), "{budget}");
+    }
+}
+
+#[test]
+fn used_up_budget_names_only_a_credential_that_used_it() {
+    for (spender, expected) in [("token:1", "token:1"), ("token:stolen", "")] {
+        let mut harness = Harness::new();
+        harness.decrypt(600, spender, |_| KEY.to_owned(), 100);
+        let refused = record(610, WEB, "CryptoService.Decrypt", KEY, "BUDGET_EXHAUSTED", json!({}));
+        harness.detector.observe(&refused, &mut harness.alerts);
+        let alert = harness.alerts.iter().find(|alert| alert.rule.as_str() == "budget").unwrap();
+        assert_eq!((alert.credential.as_str(), alert.taken.as_ref().unwrap().items), (expected, 100));
+    }
+}
+
+#[test]
+fn confirmed_theft_does_not_raise_the_suggested_budget() {
+    let mut harness = Harness::new();
+    (5..10).for_each(|minute| harness.decrypt(minute * 60, "token:own", |_| KEY.to_owned(), 20));
+    harness.decrypt(600, "token:stolen", |_| KEY.to_owned(), 60);
+    harness.second = 600;
+    harness.call(ADMIN, "FindingService.ResolveFinding", "findings/1", json!({"verdict": "malicious", "keys": KEY}));
+    assert_eq!(harness.detector.usual_decryptions(KEY).map(|usual| usual.per_minute), Some(20));
 }
 
 #[test]

@@ -359,6 +359,10 @@ async fn check_import_and_svid(cluster: &Cluster, admin: &JsonClient) {
     admin.grant(owner, "kmip-client", NAMESPACE).await;
     assert_eq!(client.locate(vec![name("bucket")]).await, ["1"]);
     assert_eq!((client.get("1").await, client.state("1").await), (SECRET.to_vec(), 2));
+    for rpc in ["KmipService.CreateKmipObject", "KmipService.UpdateKmipObject", "KmipService.DestroyKmipObject"] {
+        let result = admin.with_identity(&identity).call(rpc, &json!({"parent": NAMESPACE, "identifier": "1"})).await;
+        assert_eq!(result.map_err(|refusal| refusal.reason), Err(Reason::WrongPurpose), "{rpc} on the API port");
+    }
 }
 
 /// Applies a `forbid`, a budget and a revocation to the owner, and checks what the audit log has about it.

@@ -117,7 +117,7 @@ pub(super) fn change(
         return disable_and_destroy(ctx, namespace, name);
     }
     check_names(ctx.state, namespace, &object, Some(old))?;
-    let (state, new_names) = (object.state(now), names(&object));
+    let (state, new_names, new_groups) = (object.state(now), names(&object), groups(&object));
     let key = Key { kmip: Some(Box::new(object)), revision: ctx.revision, ..old_key.clone() };
     if describe_change(change).1.grows_state && key_bytes(&key) > key_bytes(&old_key) {
         ctx.state.check_memory(namespace)?;
@@ -129,6 +129,10 @@ pub(super) fn change(
     }
     ctx.audit_text_change("state", old.state(now).as_str(), state.as_str());
     ctx.audit_text_change("names", &names(old), &new_names);
+    // A client that locates its keys by group loses one that leaves the group.
+    if !matches!(change, KmipChange::Add(_)) {
+        ctx.audit_text_change("groups", &groups(old), &new_groups);
+    }
     Ok(Reply::Done)
 }
 
@@ -147,6 +151,10 @@ fn check_names(
 
 fn has_name(object: &KmipObject, name: &Attribute) -> bool {
     name.name_value().is_some_and(|text| object.names().any(|own| own == text))
+}
+
+fn groups(object: &KmipObject) -> String {
+    object.groups().collect::<Vec<_>>().join(", ")
 }
 
 fn names(object: &KmipObject) -> String {

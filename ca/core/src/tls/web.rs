@@ -25,7 +25,9 @@ impl WebVerifier {
     #[must_use]
     pub fn new(trusted: Vec<CertificateDer<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(trusted.iter().cloned());
+        // A server's own certificate signs no others. An X.509 version 1 root is not marked as a CA, but has no names.
+        let is_leaf = |der: &[u8]| crate::pki::inspect(der).is_ok_and(|info| !info.is_ca && !info.names.is_empty());
+        roots.add_parsable_certificates(trusted.iter().filter(|der| !is_leaf(der)).cloned());
         let algorithms = crypto::tls::web_provider().signature_verification_algorithms;
         Self { trusted, roots, algorithms, allows_any_name_if_listed: false }
     }
@@ -99,10 +101,20 @@ mod tests {
     use crate::testkit::{NOW, leaf_params};
 
     fn self_signed_ca() -> CertificateDer<'static> {
+        self_signed(IsCa::Ca(BasicConstraints::Unconstrained))
+    }
+
+    fn self_signed(is_ca: IsCa) -> CertificateDer<'static> {
         let mut params = leaf_params(NOW..NOW.after(Millis::from_days(1)));
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.is_ca = is_ca;
         params.subject_alt_names = vec![SanType::DnsName("vault.example".try_into().expect("ASCII"))];
         params.self_signed(&RcgenKey::new(&P256Signer::generate())).expect("encodes").der().clone()
+    }
+
+    #[test]
+    fn trusted_server_certificate_is_not_a_root() {
+        assert!(WebVerifier::new(vec![self_signed(IsCa::ExplicitNoCa)]).roots.is_empty());
+        assert!(!WebVerifier::new(vec![self_signed_ca()]).roots.is_empty());
     }
 
     #[test]

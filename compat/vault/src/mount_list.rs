@@ -1,5 +1,6 @@
 //! Reads mounts for the routes that show or change their settings.
 
+use kms::vault::{OTHER_ENGINES_OPTION, short_hash};
 use proto::compat::v1 as wire;
 
 use crate::call::Call;
@@ -12,7 +13,12 @@ pub(crate) async fn list(call: &Call<'_>) -> Result<Vec<wire::Mount>, Error> {
 
 /// Returns the mount at a path, with its options.
 pub(crate) async fn find(call: &Call<'_>, path: &str) -> Result<wire::Mount, Error> {
-    let mount = list(call).await?.into_iter().find(|mount| mount.path == path);
-    // Terraform recognizes a missing mount by these words.
-    mount.ok_or_else(|| Error::invalid(format!("No secret engine mount at {path:.128}/")))
+    let (mounts, hash) = (list(call).await?, short_hash(path));
+    let stays = mounts.iter().filter_map(|it| it.vault_options.get(OTHER_ENGINES_OPTION)).any(|it| it.contains(&hash));
+    match mounts.into_iter().find(|mount| mount.path == path) {
+        Some(mount) => Ok(mount),
+        None if stays => Err(Error::stays_in_vault("this mount's engine stays in Vault")),
+        // Terraform recognizes a missing mount by these words, and removes it from its state.
+        None => Err(Error::invalid(format!("No secret engine mount at {path:.128}/"))),
+    }
 }

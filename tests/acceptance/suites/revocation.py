@@ -141,6 +141,9 @@ class Revocation(PkiCase):
         vault.write("pki/revoke", certificate=late.read_text())
         env = cluster.cli_environment() | vault.environment()
         command = [tools.chancery(), "migrate", "vault", "apply", "--timeout", "2m", "-o", "json"]
+        with self.assertRaises(CommandFailed) as caught:
+            run(*command[:3], "verify", *command[4:], env=env, timeout=5 * TIMEOUT)
+        self.assertIn("revocations that are not here", caught.exception.done.stdout)
         items = json.loads(run(*command, env=env, timeout=5 * TIMEOUT))
         self.assertEqual([item["detail"] for item in items if item["kind"] == "pki-issuer"], ["copies 1 revocation"])
 

@@ -53,6 +53,8 @@ class PlanAndApply(MoveCase):
         vault.write("pki_int/intermediate/set-signed", certificate=signed["certificate"])
         role = {"key_type": "ec", "max_ttl": "72h", "allow_bare_domains": True, "allow_subdomains": True}
         vault.write("pki_int/roles/any", allow_any_name=True, **role)
+        client = {"enforce_hostnames": False, "server_flag": False}
+        vault.write("pki_int/roles/client", allow_any_name=True, **client, **role)
         vault.write("pki_int/roles/web", allowed_domains="shop.example,10.0.0.5,ops@shop.example", **role)
         # Only the cluster knows that this is shorter than a certificate may last.
         vault.write("pki_int/roles/brief", allowed_domains="shop.example", **role | {"max_ttl": "10s"})
@@ -84,6 +86,8 @@ class PlanAndApply(MoveCase):
             leaf, chain = (cluster.write(field, issued[field]) for field in ("certificate", "issuing_ca"))
             trusted = cluster.write("root.pem", root["certificate"])
             run("openssl", "verify", "-trusted", trusted, "-untrusted", chain, leaf)
+        _, reply = self.new.send("POST", "pki_int/issue/client", {"common_name": "broker.partner.example"})
+        self.assertIn("no alternative name", str(reply["warnings"]))
 
         step("finish")
         items = json.loads(self.migrate(env, "finish", "transit", "-o", "json"))
@@ -106,7 +110,8 @@ class ApplyRestrictions(MoveCase):
         for name, domains in {"narrowed": "a.example,b.example", "followed": "a.example", "old": "c.example"}.items():
             vault.write(f"team-ca/roles/{name}", allowed_domains=domains, **role)
         vault.write("sys/mounts/rotating", type="transit")
-        vault.write("rotating/keys/daily", auto_rotate_period="24h")
+        for name in ("daily", "hourly"):
+            vault.write(f"rotating/keys/{name}", auto_rotate_period="24h")
         moved = self.actions(env, "apply", "--namespace", "kept", "--yes")
         self.assertEqual(moved["pki-role retired/web"], "skip")
         for mount in ("team/ca", "team-ca"):
@@ -119,6 +124,10 @@ class ApplyRestrictions(MoveCase):
         vault.write("team-ca/roles/followed", allowed_domains="d.example", **role)
         vault.send("DELETE", "team-ca/roles/old")
         vault.write("rotating/keys/daily/config", auto_rotate_period=0)
+        new.write("rotating/keys/hourly/config", auto_rotate_period="1h")
+        verified = self.actions(env, "verify", fails=True)
+        failed = {name.removeprefix("pki-role team-ca/") for name, action in verified.items() if action == "fail"}
+        self.assertEqual(failed, {"followed", "narrowed", "old"})
         again = self.actions(env, "apply", "--yes", fails=True)
         changed = {name: action for name, action in again.items() if action not in ("unchanged", "skip")}
         expected = {"pki-role team-ca/followed": "update", "namespace namespaces/kept": "update"}
@@ -126,21 +135,26 @@ class ApplyRestrictions(MoveCase):
         self.assertEqual(new.read("team-ca/roles/narrowed")["allowed_domains"], ["a.example"])
         self.assertNotIn("b.example", cluster.json("namespace", "describe", "kept")["dns_suffixes"])
         self.assertEqual(new.read("rotating/keys/daily")["auto_rotate_period"], 86400)
-        self.migrate(env, "verify", "rotating")
+        self.migrate(env, "verify", "--exclude", "team-ca/old", "--accept-wider", "team-ca/narrowed=role")
         self.assertRegex(self.migrate(env, "plan", "team-ca/narrowed"), "narrowed\n.*--overwrite")
         self.migrate(env, "apply", "team-ca/narrowed", "--overwrite", "team-ca/narrowed")
         new.write("team-ca/issue/narrowed", common_name="www.b.example")
 
-        step("a deleted profile stays deleted, and the key of a deleted mount is not imported twice")
+        step("a deleted profile or mount stays deleted, and no key is imported twice")
         cluster.cli("ca", "profile", "delete", "followed", "--namespace", "kept")
-        cluster.cli("cluster", "mount", "delete", "rotating")
+        for mount in ("rotating", "team/ca"):
+            cluster.cli("cluster", "mount", "delete", mount)
         vault.write("team-ca/roles/added", allowed_domains="a.example", **role)
-        again = self.actions(env, "apply", "--namespace", "kept", "--exclude", "team-ca/old", fails=True)
-        items = ["pki-role team-ca/followed", "pki-role team-ca/added", "key rotating/daily"]
-        self.assertEqual([again[name] for name in items], ["skip", "create", "fail"])
+        again = self.actions(env, "apply", "--exclude", "team-ca/old", fails=True)
+        items = ["pki-role team-ca/followed", "pki-role team-ca/added", "mount rotating", "mount team/ca"]
+        self.assertEqual([again[name] for name in items], ["skip", "create", "fail", "fail"])
+        self.assertFalse({"rotating/", "team/ca/"} & new.read("sys/mounts").keys())
+        again = self.actions(env, "apply", "--overwrite", "rotating", "--overwrite", "team/ca", fails=True)
+        self.assertEqual([again["mount rotating"], again["key rotating/daily"]], ["create", "fail"])
+        new.write("team/ca/issue/web", common_name="www.a.example")
         self.assertEqual(new.send("GET", "team-ca/roles/followed")[0], 404)
         cluster.cli("key", "update", "daily", "--vault-name", "rotating/daily", "--namespace", "kept")
-        self.migrate(env, "apply", "rotating", "team-ca/followed", "--overwrite", "team-ca/followed")
+        self.migrate(env, "apply", "rotating/daily", "team-ca/followed", "--overwrite", "team-ca/followed")
         new.write("team-ca/issue/followed", common_name="www.d.example")
 
     def test_key_that_stays_in_vault_is_not_created_again(self):
@@ -210,7 +224,10 @@ class OpenBao(MoveCase):
         run("openssl", "req", "-x509", *P256, "-nodes", *names, "-keyout", key, "-out", certificate)
         cls.old = old = Server(f"127.0.0.1:{free_port()}", certificate)
         listener = {"address": old.address, "tls_cert_file": str(certificate), "tls_key_file": str(key)}
-        config = cluster.write("bao.json", json.dumps({"listener": [{"tcp": listener}], "storage": {"inmem": {}}}))
+        cls.audit_log = cluster.directory / "bao-audit.log"
+        audit = [{"file": {"file": {"options": {"file_path": str(cls.audit_log)}}}}]
+        settings = {"listener": [{"tcp": listener}], "storage": {"inmem": {}}, "audit": audit}
+        config = cluster.write("bao.json", json.dumps(settings))
         process = cluster.spawn("bao", [cls.program, "server", f"-config={config}"])
         wait_for("OpenBao", lambda: process.assert_running() or old.send("GET", "sys/init")[0] == 200)
         _, seal = old.send("POST", "sys/init", {"secret_shares": 1, "secret_threshold": 1})
@@ -252,6 +269,43 @@ class OpenBao(MoveCase):
                     decrypt = ["-field=plaintext", f"transit/decrypt/{name}", f"ciphertext={text}", *bound]
                     self.assertEqual(self.bao(reader, "write", *decrypt, namespace=namespace), TEXT)
             self.migrate(env, "finish")
+
+    def test_pki_logins_and_audit_log_of_a_namespace(self):
+        old = self.old
+        env = self.environment(old.using(old.write("auth/token/create")["client_token"]), "shop")
+        old.write("sys/namespaces/shop")
+        for kind in ("transit", "pki"):
+            old.write(f"shop/sys/mounts/{kind}", type=kind)
+        old.write("shop/pki/root/generate/internal", common_name="Shop", key_type="ec")
+        old.write("shop/pki/roles/web", allowed_domains="shop.example", allow_subdomains=True, key_type="ec", ttl="1h")
+        for name in ("orders", "payroll"):
+            old.write(f"shop/transit/keys/{name}")
+        rules = {"transit/*": ["update", "list"], "transit/encrypt/payroll": ["deny"], "pki/issue/web": ["update"]}
+        policy = {"path": {path: {"capabilities": each} for path, each in rules.items()}}
+        old.write("shop/sys/policies/acl/app", policy=json.dumps(policy))
+        old.write("shop/sys/auth/approle", type="approle")
+        old.write("shop/auth/approle/role/app", token_policies="app", role_id="app")
+        fixed = old.write("shop/auth/token/create", policies=["app"], period="24h")["client_token"]
+        requests = [("POST", f"shop/transit/encrypt/{name}", {"plaintext": TEXT}) for name in ("orders", "payroll")]
+        requests += [("POST", "shop/pki/issue/web", {"common_name": "www.shop.example"})]
+        requests += [("POST", "shop/transit/hash", {"input": TEXT})]
+
+        def check(server, secret_id, token, expected):
+            login = server.using().write("shop/auth/approle/login", role_id="app", secret_id=secret_id)
+            for client in (server.using(login["client_token"]), server.using(token)):
+                self.assertEqual([client.send(*request)[0] == 200 for request in requests], expected)
+
+        check(old, old.write("shop/auth/approle/role/app/secret-id")["secret_id"], fixed, [True, False, True, True])
+        moved = {item["path"]: item["target"] for item in json.loads(self.migrate(env, "apply", "--yes", "-o", "json"))}
+        logins = {"auth/approle/app": "create-secret-id", "auth/token/app": "create-token"}
+        verified = self.actions(env, "verify")
+        self.assertEqual({verified[f"login-role {path}"] for path in logins}, {"verified"})
+        report = json.loads(self.migrate(env, "verify", "--audit-log", self.audit_log, "-o", "json", fails=True))
+        failing = {name: set().union(*caller["failures"].values()) for name, caller in report["callers"].items()}
+        del failing["auth/token/root"]
+        self.assertEqual(failing, dict.fromkeys(logins, {"POST transit/hash"}), report)
+        secrets = [self.cluster.cli("auth", "login-role", verb, moved[path]).strip() for path, verb in logins.items()]
+        check(self.new, *secrets, [True, False, True, False])
 
     def test_cli_and_agent(self):
         cluster, new = self.cluster, self.new

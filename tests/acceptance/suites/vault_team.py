@@ -150,7 +150,9 @@ class RealTeam(ClusterCase):
             self.assertEqual(bool(staying), bool(caller["vault_mounts"]), caller)
         verdicts = {name: caller["verdict"] for name, caller in callers.items() if caller["verdict"] != "can_switch"}
         expected = {"auth/ci/jwt/legacy": "cannot_switch", "auth/userpass/alice": "cannot_switch"}
-        self.assertEqual(verdicts, expected | {"auth/ci/jwt/web": "keeps_vault"})
+        self.assertEqual(verdicts, expected | {"auth/ci/jwt/web": "keeps_vault", "no token": "keeps_vault"})
+        self.assertEqual(failed["no token"], {"GET shop/pki/crl", "GET shop/pki_int/crl/pem"})
+        self.assertEqual(callers["no token"]["vault_mounts"].keys(), {"shop/pki", "shop/pki_int"})
         self.assertEqual(len(failed["auth/ci/jwt/legacy"]), 7, failed)
         unchecked = {name for name, caller in callers.items() if caller["unchecked_fields"]}
         self.assertEqual(unchecked, {"auth/kubernetes/cert-manager"})
@@ -213,10 +215,8 @@ class RealTeam(ClusterCase):
             "auth/ci/jwt/legacy": self.legacy(self.log_in_job(server, "legacy")),
             "auth/token/backups": self.backups(Session(server.using(settings.periodic_token))),
             "auth/userpass/alice": self.web(Session(server.using()).log_in("userpass/login/alice", password="secret")),
-            "no token": Session(server.using()),
+            "no token": self.relying_party(Session(server.using())),
         }
-        sessions["no token"].send("GET shop/pki_int/ca/pem")
-        sessions["no token"].send("GET shop/pki_int/crl")
         self.terraform.assert_no_changes(server.using(settings.terraform_token))
         return {caller: session.failed for caller, session in sessions.items()} | {"auth/token/root": set()}
 
@@ -273,6 +273,17 @@ class RealTeam(ClusterCase):
         self.assertIn("certificate", issued, role)
         chain = self.cluster.write("chain.pem", "\n".join(issued["ca_chain"]))
         run("openssl", "verify", "-trusted", self.root_ca, "-untrusted", chain, input=issued["certificate"])
+
+    def relying_party(self, session):
+        """It needs the root, and the CRL of the CA that issued the first certificates."""
+        for path in ("ca", "ca/pem", "ca_chain"):
+            self.assertEqual(len(set(self.store(path, session.server.read(f"shop/pki/{path}")))), 1, path)
+        session.send("GET shop/pki/crl")
+        session.send(f"GET {PKI}/ca/pem")
+        issuer = run("openssl", "crl", "-noout", "-issuer", input=session.server.read("shop/pki_int/crl/pem").decode())
+        if issuer != self.store("CRL issuer", issuer)[0]:
+            session.failed.add("GET shop/pki_int/crl/pem")
+        return session
 
     def release(self, session):
         signed = session.send(f"POST {SHOP}/sign/releases", input=TEXT, hash_algorithm="sha2-384")

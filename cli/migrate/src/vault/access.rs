@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use chancery_client::proto::access::v1::{ContextAttribute, EvaluatePoliciesRequest, HypotheticalRequest};
+use cli_common::input::values::short_name;
 use cli_common::output::counted;
 use cli_common::output::progress::Progress;
 use cli_common::{Exit, Failure};
@@ -11,11 +12,12 @@ use kms::vault::{check_key_name, native_name};
 use serde_json::json;
 use types::limits::BATCH_ITEMS_MAX;
 
+use super::auth_roles::wider_conditions;
 use super::client::Vault;
 use super::grants::Route;
 use super::logins::RESTRICTED_SECRET_ID;
-use super::plan::{Engine, Login, Plan};
-use super::{CONCURRENCY, Migration, acl, grants};
+use super::plan::{Engine, Login, Plan, Step};
+use super::{CONCURRENCY, Migration, acl, grants, pki};
 use crate::report::{Action, Item, Urgency};
 
 /// Completes the name of a key or role that does not exist yet.
@@ -31,33 +33,46 @@ const ONLY_LIVE_TOKENS_COMPARED: &str = "Only the callers with a token in Vault 
 /// This cluster's decision about a request that a login could make.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Decision {
-    /// The path in Vault. That of a list ends with a slash.
+    /// The path in Vault, or `login` for a condition of the login itself. That of a list ends with a slash.
     path: String,
     operation: &'static str,
     is_allowed: bool,
 }
 
-/// Returns an item for each selected login. It fails if the login may do more here than in Vault.
+/// Returns an item for each selected login. It fails if the login may do more here than in Vault. Also returns a
+/// failed item for each PKI role or issuer that differs from Vault's.
 pub(super) async fn verify(migration: &Migration) -> Result<Vec<Item>, Failure> {
     let (mut items, mut unused) = (Vec::new(), BTreeSet::from_iter(&migration.accepted));
-    if migration.selection.includes("auth") {
-        let plan = Plan::build(migration).await?;
-        let progress = Progress::items(plan.logins.len() as u64, "logins");
-        let checks = plan.logins.iter().map(async |login| {
-            let result = check(migration, &plan.engines, login).await;
-            progress.advance();
-            result.unwrap_or_else(|failure| (Item::failed("login-role", &login.path, &failure), BTreeSet::new()))
-        });
-        for (item, used) in futures::stream::iter(checks).buffered(CONCURRENCY).collect::<Vec<_>>().await {
-            unused.retain(|case| !used.contains(case));
-            items.push(item);
+    let plan = Plan::build(migration).await?;
+    let progress = Progress::items(plan.logins.len() as u64, "logins");
+    let checks = plan.logins.iter().map(async |login| {
+        let result = check(&plan, login).await;
+        progress.advance();
+        result.unwrap_or_else(|failure| (Item::failed("login-role", &login.path, &failure), BTreeSet::new()))
+    });
+    for (item, used) in futures::stream::iter(checks).buffered(CONCURRENCY).collect::<Vec<_>>().await {
+        unused.retain(|case| !used.contains(case));
+        items.push(item);
+    }
+    for Step { mut item, documents, .. } in plan.steps {
+        let (path, kind) = (item.path.clone(), item.kind);
+        let is_changed = item.advice.iter().any(|advice| advice.text == pki::CHANGED_HERE);
+        if is_changed && !unused.remove(&format!("{path}=role")) {
+            let message =
+                format!("it was changed here: run `apply --overwrite {path}`, or pass `--accept-wider {path}=role`");
+            item.fail(&Failure::new(Exit::Unverified, message));
+        } else if item.action == Action::Update && (kind == "pki-role" || kind == "pki-issuer" && documents.is_empty())
+        {
+            item.fail(&Failure::new(
+                Exit::Unverified,
+                "Vault has changes or revocations that are not here: run `apply`",
+            ));
         }
         // Also report what the plan could not read or translate, because that has not been compared.
-        let is_gap = |item: &&Item| {
-            let is_about_access = ["mount", "pki-role", "auth-method", "login-role"].contains(&item.kind);
-            (is_about_access && item.action == Action::Fail) || ["auth", "auth/token"].contains(&item.path.as_str())
-        };
-        items.extend(plan.steps.iter().map(|step| &step.item).filter(is_gap).cloned());
+        let is_unproven = kind == "auth-method" && item.action == Action::Unchanged && !item.advice.is_empty();
+        if (kind != "key" && item.action == Action::Fail) || is_unproven || ["auth", "auth/token"].contains(&&*path) {
+            items.push(item);
+        }
     }
     let failure = Failure::new(Exit::NotFound, "no login has this wider access: remove it from `--accept-wider`");
     items.extend(unused.into_iter().map(|case| Item::failed("argument", case, &failure)));
@@ -65,23 +80,20 @@ pub(super) async fn verify(migration: &Migration) -> Result<Vec<Item>, Failure> 
 }
 
 /// Compares one login. Also returns the arguments of `--accept-wider` that it needed.
-async fn check<'a>(
-    migration: &'a Migration,
-    engines: &[Engine],
-    login: &Login,
-) -> Result<(Item, BTreeSet<&'a String>), Failure> {
+async fn check<'a>(plan: &Plan<'a>, login: &Login) -> Result<(Item, BTreeSet<&'a String>), Failure> {
+    let migration = plan.migration;
     let (mut item, mut used) = (Item::new("login-role", &login.path, Action::Verified, ""), BTreeSet::new());
     item.target.clone_from(&login.role.name);
-    if !login.exists {
+    let Some(current) = &login.current else {
         item.action = Action::Skip;
         item.advise(Urgency::BeforeSwitch, "The login has no login role here. Run `apply` if it is still needed.");
         return Ok((item, used));
-    }
+    };
     if login.access.has_restricted_secret_id {
         item.advise(Urgency::BeforeSwitch, RESTRICTED_SECRET_ID);
     }
     let mut decisions = Vec::new();
-    for engine in engines {
+    for engine in &plan.engines {
         decisions.extend(ask_cluster(migration, engine, login).await?);
     }
     let (mut differences, mut wider) = (find_differences(migration, login, &decisions, &mut item).await?, Vec::new());
@@ -91,7 +103,18 @@ async fn check<'a>(
         rules.iter().any(|rule| rule.condition.is_some() && rule.may_match(&it.path))
             && !acl::allows(rules, &it.path, it.operation)
     }));
-    for Decision { path, operation, is_allowed } in differences {
+    let mut conditions = Vec::new();
+    for (role, other, is_allowed) in [(current, &login.role, true), (&login.role, current, false)] {
+        let names = wider_conditions(role, other).into_iter();
+        conditions.extend(names.map(|operation| Decision { path: "login".to_owned(), operation, is_allowed }));
+    }
+    let stored = plan.login_policies.sections.get(short_name(&current.name));
+    for mount in &plan.local_mounts {
+        if stored.is_some_and(|it| it.statements.values().any(|text| text.contains(&format!("\"{mount}/")))) {
+            conditions.push(Decision { path: mount.clone(), operation: "requests", is_allowed: true });
+        }
+    }
+    for Decision { path, operation, is_allowed } in conditions.iter().chain(differences) {
         let server = if *is_allowed { "Chancery" } else { "Vault" };
         item.warnings.push(format!("only {server} allows {operation} on `{path}`"));
         let covers =
@@ -101,14 +124,14 @@ async fn check<'a>(
         } else if migration.accepted.iter().any(|case| covers(&case)) {
             used.extend(migration.accepted.iter().filter(covers));
         } else {
-            wider.push(format!("{operation} `{path}`"));
+            wider.push(format!("{operation} on `{path}`"));
         }
     }
     item.advice.dedup();
     if !wider.is_empty() {
         let message = format!(
-            "Vault denies it {} that this cluster allows, such as {}: remove that access here, or pass `--accept-wider \
-             {}=PATH`",
+            "Vault denies it {} that this cluster allows, such as {}: run `apply` if Vault has changed, remove that \
+             access here, or pass `--accept-wider {}=PATH`",
             counted(wider.len() as u64, "request"),
             wider.iter().take(CASES_SHOWN_MAX).cloned().collect::<Vec<_>>().join(", "),
             login.path

@@ -6,6 +6,7 @@ use chancery_client::proto::access::v1::LoginRole;
 use ipnet::IpNet;
 use prost_types::Duration;
 use serde_json::{Value, json};
+use types::wildcard::matches_pattern;
 
 use super::callers::AliasPatterns;
 use super::client::Data;
@@ -152,6 +153,26 @@ pub(super) fn alias_patterns(name: &str, source: &Data, role: &LoginRole) -> Vec
     patterns(source.text("user_claim")).into_iter().map(user).collect()
 }
 
+/// Names the conditions under which `role` may accept a login that `other` refuses.
+pub(super) fn wider_conditions(role: &LoginRole, other: &LoginRole) -> Vec<&'static str> {
+    let exceeds = |own: &[String], limits: &[String], covers: fn(&str, &str) -> bool| {
+        own.is_empty() != limits.is_empty() || !own.iter().all(|it| limits.iter().any(|limit| covers(limit, it)))
+    };
+    let contains = |limit: &str, range: &str| {
+        limit.parse::<IpNet>().is_ok_and(|limit| range.parse::<IpNet>().is_ok_and(|range| limit.contains(&range)))
+    };
+    let ranges = &other.allowed_ip_ranges;
+    let conditions = [
+        ("another role ID", role.role_id != other.role_id),
+        ("another identity provider", role.identity_provider != other.identity_provider),
+        ("more audiences", exceeds(&role.audiences, &other.audiences, |limit, it| limit == "*" || limit == it)),
+        ("more service accounts", exceeds(&role.service_accounts, &other.service_accounts, matches_pattern)),
+        ("more addresses", !ranges.is_empty() && exceeds(&role.allowed_ip_ranges, ranges, contains)),
+        ("other claims", other.required_claims.iter().any(|claim| !role.required_claims.contains(claim))),
+    ];
+    conditions.into_iter().filter_map(|(name, is_wider)| is_wider.then_some(name)).collect()
+}
+
 pub(super) fn duration(seconds: u64) -> Option<Duration> {
     Some(Duration { seconds: seconds.try_into().ok()?, nanos: 0 })
 }
@@ -213,6 +234,20 @@ mod tests {
     fn kubernetes_audience_is_optional() {
         let source = json!({"bound_service_account_names": ["a"], "bound_service_account_namespaces": ["b"]});
         assert_eq!(convert("i", source).expect("moves").audiences, ["*"]);
+    }
+
+    #[test]
+    fn only_looser_conditions_are_wider() {
+        let role = |name: &str, audience: &str, range: &str| {
+            let source = json!({
+                "bound_service_account_names": [name], "bound_service_account_namespaces": ["b"],
+                "audience": audience, "token_bound_cidrs": [range],
+            });
+            convert("i", source).expect("moves")
+        };
+        let (loose, tight) = (role("a*", "", "10.0.0.0/8"), role("ab", "vault", "10.1.0.0/16"));
+        assert_eq!(wider_conditions(&loose, &tight), ["more audiences", "more service accounts", "more addresses"]);
+        assert!(wider_conditions(&tight, &loose).is_empty() && wider_conditions(&loose, &loose).is_empty());
     }
 
     #[test]

@@ -127,7 +127,9 @@ impl IdentityStore {
                 access.templates.extend(policy.iter().filter(|rule| rule.has_template()).cloned());
                 for mut rule in policy.iter().cloned() {
                     let Some(pattern) = caller.expand(&rule.pattern) else { continue };
-                    (rule.pattern, rule.is_shared) = (pattern, certain.contains(name));
+                    // Vault also drops a leading slash that comes from a template.
+                    let trimmed = pattern.strip_prefix('/').filter(|_| rule.pattern.starts_with("{{"));
+                    (rule.pattern, rule.is_shared) = (trimmed.unwrap_or(&pattern).to_owned(), certain.contains(name));
                     rules.insert(rule);
                 }
             }
@@ -268,7 +270,7 @@ mod tests {
             policies: policies.map(|(name, text)| (name.to_owned(), Some(rules(text)))).into(),
             entities: table(json!({
                 "1": {"name": "a", "aliases": alias("hr"), "direct_group_ids": ["team"], "policies": ["C"]},
-                "2": {"name": "b", "aliases": alias("ops"), "metadata": {"key": "*"}},
+                "2": {"name": "b", "aliases": alias("ops"), "metadata": {"key": "*", "path": "/t/a"}},
                 "3": {"aliases": [{"mount_accessor": "n", "name": "gone"}], "disabled": true},
                 "4": {"aliases": alias("hq")},
                 "5": {"id": "5", "aliases": [{"mount_accessor": "n", "name": "person"}]},
@@ -306,6 +308,7 @@ mod tests {
             ("t/{{identity.entity.name}}=update", vec![("name", "new")], ""),
             ("t/{{identity.entity.metadata.key}}=update", vec![("name", "ops")], ""),
             ("t/*=update t/{{identity.entity.metadata.none}}=deny", vec![("name", "ops")], "a b c payroll"),
+            ("t/*=update {{identity.entity.metadata.path}}=deny", vec![("name", "ops")], "b c payroll"),
             ("t/{{identity.groups.names.all.metadata.key}}=update", vec![("name", "hr")], "b c"),
             ("t/{{identity.entity.aliases.m.metadata.env}}=update", vec![("name", "ops")], ""),
             ("t/{{identity.entity.aliases.m.metadata.env}}=update", vec![("name", "new"), ("metadata.env", "b")], "b"),

@@ -1,11 +1,18 @@
 //! Compares the two servers to build a plan, which changes nothing.
 
-use chancery_client::proto::cluster::v1::{GetNamespaceRequest, Namespace};
+use std::collections::BTreeMap;
+
+use chancery_client::Client;
+use chancery_client::proto::ca::v1::ListCertificateProfilesRequest;
+use chancery_client::proto::cluster::v1::{GetNamespaceRequest, ListNamespacesRequest, Namespace};
 use chancery_client::proto::compat::v1::{ListMountsRequest, Mount, MountType};
+use chancery_client::proto::kms::v1::ListKeysRequest;
+use cli_common::input::pagination::fetch_all;
 use cli_common::input::values::short_name;
 use cli_common::{Exit, Failure};
-use kms::vault::{native_name, short_hash};
+use kms::vault::{MOUNT_LABEL, OTHER_ENGINES_OPTION, native_name, short_hash, unique_name};
 use manifest::Document;
+use serde_json::json;
 use types::NamespaceName;
 
 use super::client::Data;
@@ -15,10 +22,16 @@ use super::{Migration, logins, pki, transit};
 use crate::report::{Action, Item, Urgency};
 
 const NAMESPACES_PATH: &str = "sys/namespaces";
+/// So many mounts of other engines are recorded, which takes a sixth of the room for one mount's options.
+const OTHER_ENGINES_MAX: usize = 1_000;
 
 impl<'a> Plan<'a> {
     pub(super) async fn build(migration: &'a Migration) -> Result<Self, Failure> {
         let mounts = migration.client.mounts().list(ListMountsRequest::default()).await?.mounts;
+        let sources = migration.vault.read("sys/mounts").await?.into_mounts();
+        let others = sources.iter().filter(|(_, source)| !["transit", "pki"].contains(&source.text("type")));
+        let others = others.map(|(path, _)| short_hash(&migration.local_path(path)));
+        let is_local = |path: &String| sources.keys().all(|source| migration.local_path(source) != *path);
         let mut plan = Self {
             migration,
             steps: Vec::new(),
@@ -30,8 +43,11 @@ impl<'a> Plan<'a> {
             new_names: mounts.iter().map(|mount| mount.certificate_issuer.clone()).collect(),
             key_namespaces: Default::default(),
             namespaces: Default::default(),
+            earlier_moves: find_earlier_moves(&migration.client).await?,
+            other_engines: others.take(OTHER_ENGINES_MAX).collect(),
+            local_mounts: mounts.iter().map(|mount| mount.path.clone()).filter(is_local).collect(),
         };
-        for (path, source) in &migration.vault.read("sys/mounts").await?.into_mounts() {
+        for (path, source) in &sources {
             let existing = mounts.iter().find(|mount| mount.path == migration.local_path(path));
             if let Err(failure) = plan.add_engine(path, source, existing).await {
                 plan.note(Item::failed("mount", path, &failure));
@@ -40,10 +56,10 @@ impl<'a> Plan<'a> {
         let logins = logins::plan(&mut plan).await;
         plan.skip_if_denied("auth-method", "auth", logins)?;
         plan.declare_namespaces().await?;
-        let can_overwrite = |item: &&Item| ["auth-method", "login-role", "pki-role"].contains(&item.kind);
+        let can_overwrite = |item: &&Item| ["mount", "auth-method", "login-role", "pki-role"].contains(&item.kind);
         let items = plan.steps.iter().map(|step| &step.item).filter(can_overwrite);
         if let Some(path) = migration.overwritten.iter().find(|path| items.clone().all(|item| item.path != **path)) {
-            let message = format!("`--overwrite {path}` names no selected auth method, login or PKI role");
+            let message = format!("`--overwrite {path}` names no selected mount, auth method, login or PKI role");
             return Err(Failure::new(Exit::NotFound, message));
         }
         let children = plan.note_child_namespaces().await;
@@ -156,8 +172,7 @@ impl<'a> Plan<'a> {
             }
             Some(mount) => mount.clone(),
             None => {
-                self.add_namespace();
-                Mount { path: local_path, r#type: kind.into(), namespace, ..Mount::default() }
+                self.new_mount(path, Mount { path: local_path, r#type: kind.into(), namespace, ..Mount::default() })?
             }
         };
         // A restriction that was added here stays.
@@ -167,13 +182,6 @@ impl<'a> Plan<'a> {
                 tuning.duration("max_lease_ttl").into_iter().chain(mount.max_ttl).min_by_key(|ttl| ttl.seconds);
             mount.default_ttl =
                 tuning.duration("default_lease_ttl").into_iter().chain(mount.max_ttl).min_by_key(|ttl| ttl.seconds);
-            if existing.is_none() {
-                // `pki_int` and `pki-int` have the same native name, but each needs its own CA.
-                mount.certificate_issuer = format!("certificateIssuers/{}", native_name(&mount.path));
-                if !self.new_names.insert(mount.certificate_issuer.clone()) {
-                    mount.certificate_issuer += &format!("-{}", short_hash(&mount.path));
-                }
-            }
         } else if existing.is_none_or(|mount| mount.create_on_encrypt) {
             // Older releases lack the setting, and always create keys.
             let config = migration.vault.read_optional(&format!("{path}/config/keys")).await?;
@@ -181,8 +189,33 @@ impl<'a> Plan<'a> {
         }
         let mut item = Item::new("mount", path, Action::Unchanged, "");
         item.target.clone_from(&mount.namespace);
+        if self.engines.is_empty() {
+            mount.vault_options.insert(OTHER_ENGINES_OPTION.to_owned(), json!(self.other_engines).to_string());
+        }
         super::options::copy(migration, &mut item, source, &mut mount).await?;
         self.declare(item, vec![Document::new("Mount", &mount)]);
+        Ok(mount)
+    }
+
+    /// Completes a mount that does not exist here. Fails if it was deleted, because its logins would regain access.
+    fn new_mount(&mut self, path: &str, mut mount: Mount) -> Result<Mount, Failure> {
+        let mut marker = unique_name(&mount.path);
+        if mount.r#type() == MountType::Pki {
+            // `pki_int` and `pki-int` have the same native name, but each needs its own CA.
+            mount.certificate_issuer = format!("certificateIssuers/{}", native_name(&mount.path));
+            if !self.new_names.insert(mount.certificate_issuer.clone()) {
+                mount.certificate_issuer += &format!("-{}", short_hash(&mount.path));
+            }
+            marker.clone_from(&mount.certificate_issuer);
+        }
+        match self.earlier_moves.get(&marker).cloned() {
+            Some(_) if self.migration.overwritten.iter().all(|other| other != path) => {
+                let message = format!("it was deleted here: exclude it, or run `apply --overwrite {path}`");
+                return Err(Failure::new(Exit::Conflict, message));
+            }
+            Some(namespace) if !self.migration.is_namespace_explicit => mount.namespace = namespace,
+            _ => self.add_namespace(),
+        }
         Ok(mount)
     }
 
@@ -196,4 +229,21 @@ impl<'a> Plan<'a> {
             result => result,
         }
     }
+}
+
+/// Returns [`Plan::earlier_moves`].
+async fn find_earlier_moves(client: &Client) -> Result<BTreeMap<String, String>, Failure> {
+    let mut found = BTreeMap::new();
+    let namespaces = fetch_all(ListNamespacesRequest::default(), &client.namespaces()).await?;
+    for Namespace { name, .. } in namespaces.into_iter().filter(|it| it.destroy_time.is_none()) {
+        let filter = format!("labels:{}", transit::IMPORTED_LABEL);
+        let request = ListKeysRequest { parent: name.clone(), filter, ..Default::default() };
+        let keys = optional(fetch_all(request, &client.keys()).await)?.unwrap_or_default();
+        let request = ListCertificateProfilesRequest { parent: name.clone(), ..Default::default() };
+        let profiles = optional(fetch_all(request, &client.pki()).await)?.unwrap_or_default();
+        let labels = keys.into_iter().filter_map(|mut key| key.labels.remove(MOUNT_LABEL));
+        let issuers = profiles.into_iter().filter(pki::is_moved).map(|profile| profile.issuer);
+        found.extend(labels.chain(issuers).map(|marker| (marker, name.clone())));
+    }
+    Ok(found)
 }

@@ -54,6 +54,14 @@ const PKI_ROUTES: &[Route] = &[
     route("read", "key/+", &[Action::ListCertificateProfiles]),
     route("read", "issuer/+", &[Action::ListCertificateProfiles]),
 ];
+/// Routes that are absent or only for admins here, so that a login loses them even if the rest of its rule moves.
+const LOST_TRANSIT_ROUTES: &str = "read:export/* read:byok-export/* read:backup/+ read:wrapping_key read:cache-config \
+                                   update:cache-config update:config/keys update:restore* update:hash* \
+                                   update:keys/+/trim update:keys/+/import* update:keys/+/csr \
+                                   update:keys/+/set-certificate";
+const LOST_PKI_ROUTES: &str = "update:roles/+ delete:roles/+ update:config/+ update:issuer/+ delete:issuer/+ \
+                               update:issuers/* update:key* update:root/generate/* update:intermediate/* \
+                               update:sign-verbatim* update:issuer/+/sign-verbatim* update:revoke-with-key";
 /// The limits on the conditions of one statement. They leave room for its scope. A chain of alternatives and a chain of
 /// exceptions in one of them share the depth.
 const CONDITION_BYTES_MAX: usize = POLICY_STATEMENT_BYTES_MAX - 1_024;
@@ -75,7 +83,7 @@ pub(super) struct Translation {
     pub(super) statements: BTreeMap<NamespaceName, String>,
     /// Why less is allowed on a path that moves. Each starts with a rule's pattern.
     pub(super) narrowings: BTreeSet<String>,
-    /// The patterns of the rules that give nothing, because their paths do not move.
+    /// The patterns on which the rules give nothing here, because those paths do not move.
     pub(super) unused: BTreeSet<String>,
 }
 
@@ -133,6 +141,7 @@ pub(super) fn translate(
             }
         }
     }
+    result.unused.extend(engines.iter().flat_map(|engine| lost_paths(rules, engine)));
     for ((namespace, operation), (actions, conditions)) in permits {
         let actions = actions.iter().map(|name| format!("Action::\"{name}\"")).collect::<Vec<_>>().join(", ");
         let longest = conditions.iter().map(|condition| condition.len() + 8).max().unwrap_or(1);
@@ -145,6 +154,15 @@ pub(super) fn translate(
         }
     }
     result
+}
+
+/// Returns the patterns of a mount's lost routes on which `rules` give something.
+fn lost_paths(rules: &[Rule], engine: &Engine) -> Vec<String> {
+    let lost = if engine.is_transit { LOST_TRANSIT_ROUTES } else { LOST_PKI_ROUTES };
+    let given = lost.split(' ').filter_map(|route| route.split_once(':')).filter(|(operation, route)| {
+        rules.iter().any(|it| it.gives(operation) && it.below(&engine.path).is_some_and(|it| acl::overlap(&it, route)))
+    });
+    given.map(|(_, route)| format!("{}/{route}", engine.path)).collect()
 }
 
 /// Says why a login may lose access on the paths of a rule.
@@ -255,6 +273,8 @@ mod tests {
         .assert_eq(&statements.into_values().collect::<String>());
         assert_eq!(Vec::from_iter(narrowings), ["`a/t/decrypt/x` is denied, because it has `denied_parameters`"]);
         assert_eq!(Vec::from_iter(unused), ["kv/*"]);
+        let partly = translate(&rules("p/roles/*=read,update"), &engines(), PRINCIPAL, str::to_owned);
+        assert_eq!(Vec::from_iter(partly.unused), ["p/roles/+"]);
     }
 
     #[test]

@@ -56,7 +56,7 @@ pub(super) async fn plan(plan: &mut Plan<'_>, path: &str, mount: &Mount, has_rol
         return plan_revocations(plan, item, mount, version.version, chain).await.map(|()| true);
     }
     let text = "The issuer here has another key than Vault's CA. Only Vault can revoke the old certificates, so keep \
-                it serving its CRL and OCSP URLs until they have expired.";
+                it renewing and serving its CRL and OCSP responses until they have expired.";
     item.advise(Urgency::StaysInVault, text);
     let mut wanted =
         CertificateIssuer { subject: format!("CN=Chancery {:.50} CA", short_name(&name)), name, ..Default::default() };
@@ -150,18 +150,22 @@ async fn plan_revocations(
     let listed: BTreeSet<String> = listed.iter().map(|entry| entry.serial.to_hex()).collect();
     let mut serials = migration.vault.list(&format!("{path}/certs/revoked")).await?;
     serials.retain(|serial| !listed.contains(&format!("{:0>40}", serial.replace([':', '-'], ""))));
-    if !serials.is_empty() {
+    let mut missing = Vec::new();
+    for serial in serials {
+        let record = migration.vault.read_optional(&format!("{path}/cert/{serial}")).await?;
+        let found = crypto::pki_file::certificates(record.text("certificate").as_bytes()).unwrap_or_default();
+        // Another issuer of the mount may have signed it.
+        let own = found.into_iter().find(|der| chain.has_signed(der));
+        missing.extend(own.filter(|der| !inspect(der).is_ok_and(|it| it.not_after < now())).map(|der| (serial, der)));
+    }
+    if !missing.is_empty() {
         item.action = Action::Update;
-        item.detail = format!("copies {}", counted(serials.len() as u64, "revocation"));
+        item.detail = format!("copies {}", counted(missing.len() as u64, "revocation"));
     }
     plan.steps.push(Step::new(item, async move {
         // One certificate that cannot be revoked here must not keep the others valid.
         let mut result = Ok(());
-        for serial in serials {
-            let record = migration.vault.read(&format!("{path}/cert/{serial}")).await?;
-            let found = crypto::pki_file::certificates(record.text("certificate").as_bytes()).unwrap_or_default();
-            // Another issuer of the mount may have signed it.
-            let Some(certificate) = found.into_iter().find(|der| chain.has_signed(der)) else { continue };
+        for (serial, certificate) in missing {
             let request = RevokeCertificateRequest { parent: parent.clone(), certificate, ..Default::default() };
             // The precondition is that the certificate has not expired.
             if let Err(error) = migration.client.pki().revoke_certificate(request).await
@@ -176,7 +180,7 @@ async fn plan_revocations(
 }
 
 /// Returns the DER certificates at a path in Vault. There are none if the mount has no CA.
-async fn read_certificates(migration: &Migration, path: &str) -> Result<Vec<Vec<u8>>, Failure> {
+pub(super) async fn read_certificates(migration: &Migration, path: &str) -> Result<Vec<Vec<u8>>, Failure> {
     match migration.vault.read(path).await {
         Err(failure) if failure.exit() == Exit::Unavailable => Err(failure),
         data => {

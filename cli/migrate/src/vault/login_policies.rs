@@ -40,17 +40,19 @@ pub(super) struct LoginPolicies {
     pub(super) sections: BTreeMap<String, Section>,
     /// The resource names of the policies.
     names: BTreeSet<String>,
+    /// The namespaces that have been read.
+    namespaces: BTreeSet<String>,
 }
 
 impl LoginPolicies {
-    /// Reads the policies of namespaces, which need not exist.
-    pub(super) async fn read(client: &Client, namespaces: BTreeSet<String>) -> Result<Self, Failure> {
-        let mut result = Self::default();
-        for parent in namespaces {
-            let listed = client.policies().list(ListPoliciesRequest { parent: parent.clone() }).await;
-            optional(listed)?.unwrap_or_default().policies.into_iter().for_each(|policy| result.add(&parent, policy));
+    /// Adds the policies of a namespace, which need not exist. Its policy admins can write any heading, so read only
+    /// the namespaces of this move's mounts and logins.
+    pub(super) async fn read(&mut self, client: &Client, parent: &str) -> Result<(), Failure> {
+        if self.namespaces.insert(parent.to_owned()) {
+            let listed = client.policies().list(ListPoliciesRequest { parent: parent.to_owned() }).await;
+            optional(listed)?.unwrap_or_default().policies.into_iter().for_each(|policy| self.add(parent, policy));
         }
-        Ok(result)
+        Ok(())
     }
 
     /// Returns the policies with the sections of some logins replaced.

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::auth_roles::{Method, TOKEN_SECONDS_MAX, alias_patterns, canonical_range, duration, to_login_role};
 use super::callers::{Access, AliasPatterns, IdentityStore};
 use super::client::{Data, Vault};
-use super::login_policies::{LoginPolicies, Section, Statements, digest};
+use super::login_policies::{Section, Statements, digest};
 use super::plan::{Login, Plan};
 use super::selection::is_within;
 use super::{CONCURRENCY, grants, providers};
@@ -43,10 +43,9 @@ pub(super) async fn plan(plan: &mut Plan<'_>) -> Result<(), Failure> {
         return Ok(());
     }
     let roles = fetch_all(ListLoginRolesRequest::default(), &client.login_roles()).await?;
-    let namespaces = plan.engines.iter().map(|engine| &engine.namespace).chain([&migration.namespace]);
-    let namespaces = namespaces.map(|name| format!("namespaces/{name}"));
-    let namespaces = namespaces.chain(roles.iter().map(|role| role.namespace.clone())).collect();
-    plan.login_policies = LoginPolicies::read(client, namespaces).await?;
+    for name in plan.engines.iter().map(|engine| &engine.namespace).chain([&migration.namespace]) {
+        plan.login_policies.read(client, &format!("namespaces/{name}")).await?;
+    }
     plan.providers = fetch_all(ListIdentityProvidersRequest::default(), &client.identity_providers()).await?;
     let result = plan_methods(plan, &roles).await;
     // A login that has moved must be compared, even if Vault denies reading it.
@@ -81,7 +80,7 @@ async fn plan_methods(plan: &mut Plan<'_>, roles: &[LoginRole]) -> Result<(), Fa
                 continue;
             }
             "token" => {
-                plan_tokens(plan, &inventory);
+                plan_tokens(plan, &inventory).await;
                 let Err(failure) = &inventory.tokens else { continue };
                 format!("fixed tokens cannot be found, because {}", failure.message())
             }
@@ -134,22 +133,29 @@ fn moved_logins<'a>(plan: &Plan<'_>, roles: &'a [LoginRole]) -> BTreeMap<String,
 }
 
 /// Plans a login role without a login method for each set of policies that a long-lived token has or had.
-fn plan_tokens(plan: &mut Plan<'_>, inventory: &Inventory<'_>) {
+async fn plan_tokens(plan: &mut Plan<'_>, inventory: &Inventory<'_>) {
     let moved = moved_logins(plan, inventory.roles);
     let mut groups: BTreeMap<String, Vec<&Data>> = moved.keys().map(|path| (path.clone(), Vec::new())).collect();
     for token in inventory.tokens.iter().flatten().filter(|token| token.text("path").contains("auth/token/create")) {
         let is_lasting =
             token.number("period") > 0 || !(1..FIXED_TOKEN_SECONDS_MIN).contains(&token.number("creation_ttl"));
         let policies = token.list("policies");
-        // A token with an entity descends from a login, which moves by itself.
-        if is_lasting && token.text("entity_id").is_empty() && !policies.iter().any(|name| name == "root") {
+        if is_lasting && !policies.iter().any(|name| name == "root") {
             groups.entry(token_path(&policies)).or_default().push(token);
         }
     }
-    for (path, tokens) in groups {
+    for (path, mut tokens) in groups {
         let Some(names) = path.strip_prefix("auth/token/").filter(|_| plan.migration.selection.includes(&path)) else {
             continue;
         };
+        // A token with an entity also has that entity's policies, which the path does not name.
+        tokens.retain(|token| token.text("entity_id").is_empty());
+        if tokens.is_empty() && !moved.contains_key(&path) {
+            let reason = "the token has the identity of the login that created it. If a client keeps it, run `vault \
+                          token create -orphan` with the same policies and period, and repeat `apply`";
+            plan.note(Item::skipped("login-role", &path, reason));
+            continue;
+        }
         // The most restricted token stands for the others.
         let token = tokens.iter().min_by_key(|token| token.list("bound_cidrs").is_empty());
         let mut policies: BTreeSet<String> = names.split('+').map(|name| name.replace("%2B", "+")).collect();
@@ -178,8 +184,13 @@ fn plan_tokens(plan: &mut Plan<'_>, inventory: &Inventory<'_>) {
         let advice = format!("Replace the fixed token with one from `chancery auth login-role create-token {id}`.");
         let mut item = Item::new("login-role", &path, Action::Unchanged, "");
         item.advise(Urgency::BeforeSwitch, advice);
+        if BTreeSet::from_iter(tokens.iter().map(|token| token.list("bound_cidrs"))).len() > 1 {
+            let text = "Tokens with these policies have different `bound_cidrs`, and the login role takes those of \
+                        one. Give each client a policy of its own in Vault, or the others will be refused.";
+            item.advise(Urgency::BeforeSwitch, text);
+        }
         let accessors = token.iter().map(|token| token.text("accessor").to_owned()).collect();
-        add_login(plan, item, access.map(|access| (role, access)), accessors, inventory);
+        add_login(plan, item, access.map(|access| (role, access)), accessors, inventory).await;
     }
 }
 
@@ -241,12 +252,14 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, inventory: 
                 _ => "--ttl 730d".to_owned(),
             };
             let command = "chancery auth login-role create-secret-id";
-            item.warnings.push(format!("to keep a secret ID, run `{command} {id} --import FILE {lifetime}`"));
-            let text = format!("Vault does not reveal secret IDs. Import each with `{command} ROLE --import FILE`.");
+            let text = format!("Vault hides secret IDs. Import each with `{command} ROLE --import FILE {lifetime}`.");
             item.advise(Urgency::BeforeSwitch, text);
             role.role_id = vault.read(&format!("{path}/role-id")).await?.text("role_id").to_owned();
             is_restricted = has_restricted_secret_id(vault, &path, role).await;
         } else if !role.service_accounts.is_empty() {
+            let text = "Chancery does not ask Kubernetes about a token, so that of a deleted pod or service account \
+                        logs in until it expires. Give the pods projected tokens with a short `expirationSeconds`.";
+            item.advise(Urgency::BeforeSwitch, text);
             item.warnings.push(format!(
                 "tokens from Secrets need `chancery auth login-role update {id} --allow-long-lived-tokens`"
             ));
@@ -270,13 +283,13 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, inventory: 
         let access = inventory.identities.access(&policies, &method.accessor, &alias_patterns(name, &source, &role))?;
         Ok((role, Access { has_restricted_secret_id: is_restricted, ..access }))
     });
-    add_login(plan, item, login, accessors.into_values().collect(), inventory);
+    add_login(plan, item, login, accessors.into_values().collect(), inventory).await;
     Ok(())
 }
 
 /// Translates a login's access, and adds it to the plan. `login` is an error if it stays in Vault. The warnings and
 /// advice of `item` are for a new role.
-fn add_login(
+async fn add_login(
     plan: &mut Plan<'_>,
     mut item: Item,
     login: Result<(LoginRole, Access), String>,
@@ -289,6 +302,11 @@ fn add_login(
         Err(reason) => return plan.note(Item::skipped("login-role", &path, &reason)),
     };
     let current = inventory.roles.iter().find(|other| other.name == role.name);
+    if let Some(current) = current
+        && let Err(failure) = plan.login_policies.read(&migration.client, &current.namespace).await
+    {
+        return plan.note(Item::failed("login-role", &path, &failure));
+    }
     let stored = plan.login_policies.sections.get(short_name(&role.name));
     let local_path = migration.local_path(&path);
     if stored.is_some_and(|it| it.path != local_path) || !plan.new_names.insert(role.name.clone()) {
@@ -315,7 +333,8 @@ fn add_login(
     item.target.clone_from(&role.name);
     if !translation.narrowings.is_empty() {
         let text = "The login gets less than in Vault, because a policy limits parameters or differs between its \
-                    callers. `--details` names the paths. Give each caller its own role, or permit those paths here.";
+                    callers. `--details` names the paths. In Vault, give each caller its own role, or require its \
+                    external group in `bound_claims`.";
         item.advise(Urgency::BeforeSwitch, text);
     }
     if access.has_restricted_secret_id {
@@ -327,13 +346,12 @@ fn add_login(
     item.warnings.extend(translation.narrowings);
     item.warnings.extend(translation.unused.iter().map(|pattern| format!("`{pattern}` does not move")));
 
-    let exists = current.is_some();
-    declare(plan, item, Login { path, role, exists, section, access, accessors }, current);
+    declare(plan, item, Login { path, role, current: current.cloned(), section, access, accessors });
 }
 
-/// Declares a login role, unless it was changed or deleted here. `current` is the role that exists.
-fn declare(plan: &mut Plan<'_>, mut item: Item, login: Login, current: Option<&LoginRole>) {
-    let stored = plan.login_policies.sections.get(short_name(&login.role.name));
+/// Declares a login role, unless it was changed or deleted here.
+fn declare(plan: &mut Plan<'_>, mut item: Item, login: Login) {
+    let (current, stored) = (login.current.as_ref(), plan.login_policies.sections.get(short_name(&login.role.name)));
     let is_changed_here = match (current, stored) {
         (Some(current), Some(stored)) => digest(current, &stored.statements) != stored.digest,
         (current, stored) => current.is_some() || stored.is_some(),
@@ -350,6 +368,7 @@ fn declare(plan: &mut Plan<'_>, mut item: Item, login: Login, current: Option<&L
     } else if current.is_some() && plan.steps.iter().any(|it| it.item.kind == "mount" && it.item.action == Action::Fail)
     {
         // It would lose its access to the mount that could not be read.
+        item.advise(Urgency::BeforeSwitch, "The login does not follow Vault while a mount fails.");
         plan.note(item);
     } else {
         if current.is_none() {

@@ -78,7 +78,7 @@ pub(crate) enum VaultCommand {
 pub(crate) struct MoveArgs {
     #[command(flatten)]
     selection: SelectionArgs,
-    /// Discard the changes made here to this login or PKI role, such as auth/approle/hr or pki/web; may be repeated
+    /// Discard the changes made here to this mount, login or PKI role, such as auth/approle/hr; may be repeated
     #[arg(long, value_name = "PATH")]
     overwrite: Vec<String>,
 }

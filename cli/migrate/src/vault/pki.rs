@@ -18,6 +18,9 @@ use crate::report::{Action, Item, Urgency};
 
 /// The member of a profile's `vault_settings` with a digest of the profile as `apply` wrote it.
 const DIGEST: &str = "migrated";
+/// The advice for a profile that `apply` leaves alone.
+pub(super) const CHANGED_HERE: &str = "The role was changed here, so it differs from Vault's and does not follow it. \
+                                       Keep it, or discard that change with `apply --overwrite PATH`.";
 
 /// Adds a mount's profiles to `engine`, and its selected roles to the plan.
 pub(super) async fn plan(
@@ -41,7 +44,7 @@ pub(super) async fn plan(
         }
     }
     // A profile that an earlier run moved must not outlive its role.
-    for profile in own.filter(|profile| settings(profile).contains_key(DIGEST)) {
+    for profile in own.filter(|profile| is_moved(profile)) {
         let path = format!("{path}/{}", profile.vault_name);
         let has_role = roles.iter().any(|(role, name)| *name == profile.vault_name && !matches!(role, Ok(Err(_))));
         if !has_role && migration.selection.includes(&path) {
@@ -64,10 +67,15 @@ pub(super) async fn plan(
     Ok(())
 }
 
+/// Returns whether `apply` wrote a profile.
+pub(super) fn is_moved(profile: &PkiProfile) -> bool {
+    settings(profile).contains_key(DIGEST)
+}
+
 impl SourceRole {
     /// Returns the step that moves the role. `owned_suffixes` are those that its namespace will have.
     pub(super) fn to_step<'a>(&self, owned_suffixes: &[String]) -> Step<'a> {
-        let Self { mount, path, name, role, id, kept } = self;
+        let Self { mount, path, name, role, id, current, is_kept } = self;
         let converted = role.to_profile(&Destination {
             namespace: short_name(&mount.namespace),
             profile: id,
@@ -84,18 +92,20 @@ impl SourceRole {
         let mut item = Item::new("pki-role", path, Action::Unchanged, "");
         item.target.clone_from(&profile.name);
         item.warnings = warnings;
-        if let Some(kept) = kept {
-            if with_digest(kept) != profile {
-                let text = "The role was changed here, so it differs from Vault's and does not follow it. Keep it, or \
-                            discard that change with `apply --overwrite PATH`.";
-                item.advise(Urgency::BeforeSwitch, text);
+        let differs = current.as_ref().is_some_and(|current| with_digest(current) != profile);
+        if *is_kept {
+            if differs {
+                item.advise(Urgency::BeforeSwitch, CHANGED_HERE);
             }
             return Step::declare(item, Vec::new());
         }
+        if differs {
+            item.action = Action::Update;
+        }
         if role.allows_any_suffix() {
-            let text = "A role that allows any domain in Vault issues only under its namespace's DNS suffixes here. \
-                        Add the other domains with `chancery namespace update NAMESPACE --dns-suffix SUFFIX`, and \
-                        repeat `apply`.";
+            let text = "A role that allows any domain in Vault gets only its namespace's DNS suffixes. Another host is \
+                        refused, or is only the common name. Add the other domains with `chancery namespace update \
+                        NAMESPACE --dns-suffix SUFFIX`, and repeat `apply`.";
             item.advise(Urgency::BeforeSwitch, text);
         }
         let has_one_key = mount.vault_options.keys().filter(|path| path.starts_with("key/")).count() == 1;
@@ -132,13 +142,13 @@ fn add_role(plan: &mut Plan<'_>, engine: &mut Engine, mount: &Mount, all: &[PkiP
     }
     plan.new_names.insert(resource(&id));
     let existing = find(&id).filter(|_| !plan.migration.overwritten.contains(&path));
-    let kept = existing.filter(|profile| with_digest(profile).vault_settings != profile.vault_settings).cloned();
+    let is_kept = existing.is_some_and(|profile| with_digest(profile).vault_settings != profile.vault_settings);
     // If the profile already has a suffix that the namespace lacks, an admin has removed it. An invalid suffix would
     // fail the namespace, and not only its role.
-    let is_new = |suffix: &String| existing.is_none_or(|it| kept.is_none() && !it.dns_suffixes.contains(suffix));
+    let is_new = |suffix: &String| existing.is_none_or(|it| !is_kept && !it.dns_suffixes.contains(suffix));
     let suffixes = role.required_suffixes().into_iter().filter(|it| is_new(it) && ca::DnsName::parse(it).is_ok());
     plan.namespaces.entry(mount.namespace.clone()).or_default().extend(suffixes);
-    plan.roles.push(SourceRole { mount: mount.clone(), path, name, role, id, kept });
+    plan.roles.push(SourceRole { mount: mount.clone(), path, name, role, id, current: existing.cloned(), is_kept });
 }
 
 /// Returns a role, or the reason why it stays in Vault.

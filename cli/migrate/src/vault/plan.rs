@@ -59,6 +59,13 @@ pub(super) struct Plan<'a> {
     pub(super) key_namespaces: BTreeSet<NamespaceName>,
     /// The resource names of the namespaces that must exist, with the DNS suffixes that each must own.
     pub(super) namespaces: BTreeMap<String, BTreeSet<String>>,
+    /// The namespace of what earlier runs have moved, by the mount label of keys and by the issuer of profiles. These
+    /// outlast their mount.
+    pub(super) earlier_moves: BTreeMap<String, String>,
+    /// The value of [`kms::vault::OTHER_ENGINES_OPTION`], which the first mount stores.
+    pub(super) other_engines: Vec<String>,
+    /// The paths of the mounts here that Vault does not have, or no longer has.
+    pub(super) local_mounts: Vec<String>,
 }
 
 /// A role of an auth method, or the fixed tokens that have the same policies.
@@ -66,8 +73,8 @@ pub(super) struct Login {
     /// The path in Vault, such as `auth/approle/billing`.
     pub(super) path: String,
     pub(super) role: LoginRole,
-    /// Whether the login role exists here already.
-    pub(super) exists: bool,
+    /// The login role that exists here.
+    pub(super) current: Option<LoginRole>,
     pub(super) section: Section,
     pub(super) access: Access,
     /// The accessors of unexpired Vault tokens from this login, one for each entity. `verify` asks Vault about them.
@@ -83,8 +90,10 @@ pub(super) struct SourceRole {
     pub(super) role: Role,
     /// The short name of its profile.
     pub(super) id: String,
-    /// The existing profile, if it was changed here and must be left alone.
-    pub(super) kept: Option<PkiProfile>,
+    /// The profile that exists here.
+    pub(super) current: Option<PkiProfile>,
+    /// Whether it was changed here and must be left alone.
+    pub(super) is_kept: bool,
 }
 
 /// One resource of Vault, and what moves it.

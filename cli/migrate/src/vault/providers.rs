@@ -20,7 +20,13 @@ pub(super) fn plan(plan: &mut Plan<'_>, method: &Method) -> Option<String> {
     let name = format!("identityProviders/{id}");
     let own = plan.providers.iter().find(|provider| provider.name == name).cloned();
     let mut item = Item::new("auth-method", &method.path, Action::Unchanged, "");
-    let Some(wanted) = to_provider(name, &method.config).or_else(|| own.clone()) else {
+    let wanted = to_provider(name, &method.config);
+    if wanted.is_none() && own.is_some() {
+        let text = "Vault does not store the keys of these JWTs, so they were not compared. Update the identity \
+                    provider here whenever they change.";
+        item.advise(Urgency::BeforeSwitch, text);
+    }
+    let Some(wanted) = wanted.or_else(|| own.clone()) else {
         item.action = Action::Skip;
         let text = format!(
             "Vault does not store the keys of these JWTs, so their roles move once you trust them: `chancery auth \
@@ -43,7 +49,8 @@ pub(super) fn plan(plan: &mut Plan<'_>, method: &Method) -> Option<String> {
             provider
         }
         Some(existing) => {
-            let message = format!("it trusts other keys than Vault does: run `apply --overwrite {}`", method.path);
+            let message =
+                format!("it trusts other keys or issuers than Vault: run `apply --overwrite {}`", method.path);
             item.fail(&Failure::new(Exit::Unverified, message));
             existing
         }
@@ -58,6 +65,7 @@ pub(super) fn plan(plan: &mut Plan<'_>, method: &Method) -> Option<String> {
     Some(provider.name)
 }
 
+/// Returns whether `provider` has the keys of `wanted`, and accepts no other issuer.
 fn has_same_keys(provider: &IdentityProvider, wanted: &IdentityProvider) -> bool {
     // The member `n` identifies an RSA key, and `x` any other.
     let keys = |provider: &IdentityProvider| {
@@ -66,7 +74,8 @@ fn has_same_keys(provider: &IdentityProvider, wanted: &IdentityProvider) -> bool
         keys.filter_map(|key| Some(key.get("n").or_else(|| key.get("x"))?.to_string())).collect::<BTreeSet<_>>()
     };
     provider.use_discovery == wanted.use_discovery
-        && if wanted.use_discovery { provider.url == wanted.url } else { keys(provider) == keys(wanted) }
+        && (provider.url == wanted.url || wanted.url == "*")
+        && (wanted.use_discovery || keys(provider) == keys(wanted))
 }
 
 /// Converts the configuration of a JWT or Kubernetes auth method, if it has a source of keys that works here.
@@ -127,5 +136,7 @@ mod tests {
         let provider = |keys: &[&str]| to_provider(String::new(), &Data(json!({"pem_keys": keys}))).expect("has keys");
         assert!(has_same_keys(&provider(&[key, &other]), &provider(&[&other, key])));
         assert!(!has_same_keys(&provider(&[key, &other]), &provider(&[key])));
+        let bound = IdentityProvider { url: "ci".to_owned(), ..provider(&[key]) };
+        assert!(has_same_keys(&bound, &provider(&[key])) && !has_same_keys(&provider(&[key]), &bound));
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use chancery_client::proto::access::v1::ListLoginRolesRequest;
+use chancery_client::proto::ca::v1::GetCertificateIssuerRequest;
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
 use chancery_client::proto::compat::v1::{EvaluateVaultRequestsRequest, ListMountsRequest, VaultRequest};
 use cli_common::input::pagination::fetch_all;
@@ -15,7 +16,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 
 use super::Migration;
 use super::audit_log::{AuditLog, NO_TOKEN, RequestGroup, is_other_engine};
+use super::issuer::read_certificates;
 use super::logins::role_name;
+use super::lookup::optional;
 use super::transit::list_keys;
 use crate::report::abbreviate;
 
@@ -37,12 +40,15 @@ const NOT_SHOWN: &str = "The log does not show credentials, sizes or stored data
 /// The result of the command.
 #[derive(Default, Serialize)]
 struct Prediction {
-    /// The identity of each login role, by its name.
+    /// The identity of each login role, by its `auth_path` and its name. The name alone can fit two roles of Vault.
     #[serde(skip)]
-    principals: BTreeMap<String, String>,
+    principals: BTreeMap<(String, String), String>,
     /// The Vault names of the keys here.
     #[serde(skip)]
     keys: BTreeSet<String>,
+    /// The PKI mounts whose CA in Vault has not been imported.
+    #[serde(skip)]
+    old_cas: Vec<String>,
     /// By `auth/MOUNT/ROLE`, `auth/token/POLICIES` or `no token`.
     callers: BTreeMap<String, CallerReport>,
     unreadable_lines: u64,
@@ -68,7 +74,7 @@ struct CallerReport {
 enum Verdict {
     #[default]
     CanSwitch,
-    /// Only its requests to other engines would fail.
+    /// Only its requests to other engines, or to a CA that stays in Vault, would fail.
     KeepsVault,
     CannotSwitch,
 }
@@ -134,21 +140,47 @@ impl Prediction {
     async fn new(migration: &Migration) -> Result<Self, Failure> {
         let (client, mut prediction) = (&migration.client, Self::default());
         let roles = fetch_all(ListLoginRolesRequest::default(), &client.login_roles()).await?;
-        prediction.principals.extend(roles.into_iter().map(|role| (role.name, role.spiffe_id)));
+        prediction.principals.extend(roles.into_iter().map(|role| ((role.auth_path, role.name), role.spiffe_id)));
         // An admin's token replaces a root token.
         let admin = client.cluster().who_am_i(WhoAmIRequest {}).await?.principal;
-        prediction.principals.insert(role_name(&migration.local_path("token"), "root"), admin);
+        prediction.principals.insert((String::new(), role_name(&migration.local_path("token"), "root")), admin);
         let mounts = client.mounts().list(ListMountsRequest::default()).await?.mounts;
         for namespace in BTreeSet::from_iter(mounts.iter().map(|mount| &mount.namespace)) {
             prediction.keys.extend(list_keys(client, namespace).await?.into_iter().map(|key| key.vault_name));
         }
+        for mount in mounts.into_iter().filter(|mount| !mount.certificate_issuer.is_empty()) {
+            let Some(path) = mount.path.strip_prefix(&migration.local_path("")) else { continue };
+            let old = read_certificates(migration, &format!("{path}/cert/ca")).await?;
+            let request = GetCertificateIssuerRequest { name: mount.certificate_issuer };
+            let versions = optional(client.pki().get_issuer(request).await)?.unwrap_or_default().versions;
+            if versions.iter().all(|version| version.chain.first() != old.first()) {
+                prediction.old_cas.push(path.to_owned());
+            }
+        }
         Ok(prediction)
+    }
+
+    /// Returns the mount for which a request needs Vault. A new issuer knows nothing of the old CA's certificates.
+    fn vault_mount(&self, RequestGroup { engine, request, .. }: &RequestGroup, fails: bool) -> Option<String> {
+        if is_other_engine(engine, &request.path) {
+            return Some(request.path.trim_end_matches(['/', '*']).to_owned());
+        }
+        let (mount, rest) =
+            self.old_cas.iter().find_map(|mount| Some((mount, request.path.strip_prefix(&format!("{mount}/"))?)))?;
+        let needs_old_ca = match rest.split('/').collect::<Vec<_>>().as_slice() {
+            ["ca" | "ca_chain", ..] | ["cert", "ca" | "ca_chain", ..] | ["issuer", _, "pem" | "der"] => fails,
+            ["crl", "rotate" | "rotate-delta"] => false,
+            ["crl" | "ocsp" | "revoke" | "cert" | "certs", ..] | ["issuer", _, "crl", ..] => true,
+            _ => false,
+        };
+        needs_old_ca.then(|| mount.clone())
     }
 
     async fn evaluate(&mut self, migration: &Migration, groups: Vec<RequestGroup>) -> Result<(), Failure> {
         let principal_of = |group: &RequestGroup| {
             let (mount, role) = group.caller.strip_prefix("auth/")?.rsplit_once('/')?;
-            self.principals.get(&role_name(&migration.local_path(mount), role)).cloned()
+            let auth_path = if mount == "token" { String::new() } else { migration.local_path(mount) };
+            self.principals.get(&(auth_path, role_name(&migration.local_path(mount), role))).cloned()
         };
         let to_request = |group: &RequestGroup| VaultRequest {
             principal: principal_of(group).unwrap_or_default(),
@@ -167,9 +199,13 @@ impl Prediction {
                 {
                     "the key has not moved: run `apply`, or see in `plan` why it does not".clone_into(&mut error);
                 }
+                if group.is_too_large {
+                    "the batch has too many items, or the options are too long to check".clone_into(&mut error);
+                }
+                let vault_mount = self.vault_mount(group, !error.is_empty());
                 let caller = self.callers.entry(group.caller.clone()).or_default();
                 caller.principal = principal_of(group).unwrap_or_default();
-                caller.add(group, error);
+                caller.add(group, error, vault_mount);
             }
         }
         Ok(())
@@ -177,9 +213,10 @@ impl Prediction {
 }
 
 impl CallerReport {
-    fn add(&mut self, RequestGroup { caller, engine, request, hashed, count }: &RequestGroup, mut error: String) {
+    fn add(&mut self, group: &RequestGroup, mut error: String, vault_mount: Option<String>) {
+        let RequestGroup { caller, engine, request, hashed, count, .. } = group;
         self.requests += count;
-        if error.is_empty() {
+        if error.is_empty() && vault_mount.is_none() {
             let is_for_certificate =
                 engine == "pki" && request.path.split('/').any(|it| matches!(it, "issue" | "sign"));
             let room = FAILURES_MAX.saturating_sub(self.unchecked_fields.len());
@@ -187,8 +224,8 @@ impl CallerReport {
             return;
         }
         self.failing_requests += count;
-        if is_other_engine(engine, &request.path) {
-            self.vault_mounts.insert(request.path.trim_end_matches(['/', '*']).to_owned(), engine.clone());
+        if let Some(mount) = vault_mount {
+            self.vault_mounts.insert(mount, engine.clone());
             self.verdict = self.verdict.max(Verdict::KeepsVault);
             return;
         }

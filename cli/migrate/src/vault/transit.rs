@@ -31,7 +31,7 @@ use super::{CONCURRENCY, Migration};
 use crate::report::{Action, Item, Urgency};
 
 /// The label that tells an imported key from one that was created in the mount.
-const IMPORTED_LABEL: &str = "vault-imported";
+pub(super) const IMPORTED_LABEL: &str = "vault-imported";
 const RENAME: &str = "give that key another name with `chancery key update KEY --vault-name MOUNT/NAME`";
 /// So many of the longest paths fit into one statement of a policy.
 const STATEMENT_PATHS_MAX: usize = 16;
@@ -209,11 +209,12 @@ impl SourceKey {
     /// Returns the fields of `key` that should follow Vault's. A restriction that was added here stays.
     pub(super) fn changed_settings(&self, key: &Key) -> Vec<&'static str> {
         let wanted = self.settings();
+        let seconds = |period: Option<prost_types::Duration>| period.map_or(i64::MAX, |period| period.seconds);
         let fields = [
             ("min_version", wanted.min_version > key.min_version),
             ("min_encryption_version", wanted.min_encryption_version > key.min_encryption_version),
             ("deletion_protection", wanted.deletion_protection && !key.deletion_protection),
-            ("rotation_period", wanted.rotation_period.is_some() && wanted.rotation_period != key.rotation_period),
+            ("rotation_period", seconds(wanted.rotation_period) < seconds(key.rotation_period)),
         ];
         fields.into_iter().filter_map(|(field, differs)| differs.then_some(field)).collect()
     }

@@ -65,7 +65,8 @@ pub(super) async fn finish(migration: &Migration, context: &Context) -> Result<R
         (Ok(source), Some(key)) => !key.rotation_paused && source.check_is_source_of(key).is_ok(),
         _ => false,
     };
-    let (finished, pairs): (Vec<_>, Vec<_>) = find_pairs(migration).await?.0.into_iter().partition(is_finished);
+    let (pairs, local_only) = find_pairs(migration).await?;
+    let (finished, pairs): (Vec<_>, Vec<_>) = pairs.into_iter().partition(is_finished);
     let advice: Vec<_> =
         pairs.iter().map(|pair| pair.source.iter().flat_map(advice_after_finish).collect::<Vec<_>>()).collect();
     if finished.is_empty() && pairs.is_empty() {
@@ -81,6 +82,7 @@ pub(super) async fn finish(migration: &Migration, context: &Context) -> Result<R
         resume_rotation(&Connection::new(&migration.client, context), &report.0, context.dry_run()).await?;
     }
     report.0.extend(finished.iter().map(|pair| pair.item(Action::Unchanged, "finished earlier".to_owned())));
+    report.0.extend(local_only.into_iter().filter(|item| !item.advice.is_empty()));
     Ok(report)
 }
 
@@ -160,6 +162,11 @@ async fn find_pairs(migration: &Migration) -> Result<(Vec<Pair>, Vec<Item>), Fai
                 if let Some(path) = path.filter(|path| migration.selection.includes(path)) {
                     let mut item =
                         Item::new("key", &path, Action::Skip, "Vault does not have it, so it cannot move back");
+                    if key.rotation_paused && key.enabled {
+                        let text =
+                            "Vault has deleted the key since it moved. If that was to erase data, destroy it here.";
+                        item.advise(Urgency::BeforeSwitch, text);
+                    }
                     item.target = key.name;
                     local_only.push(item);
                 }

@@ -51,7 +51,7 @@ pub(super) async fn revoke(call: &mut Call<'_>, engine: Engine<'_>) -> Result<Re
     let found = call.client.invoke_in(engine.mount, trial).await.map_err(|refusal| {
         let mut error = Error::from(refusal);
         if is_by_serial && error.reason == Some(Reason::NotFound) {
-            error.message.push_str("; if it was not stored or Vault issued it, pass it as `certificate`");
+            error.message.push_str("; pass it as `certificate`, or revoke it in Vault if its CA stayed there");
         }
         error
     })?;

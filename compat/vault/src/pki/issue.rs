@@ -202,6 +202,12 @@ impl Parameters {
                     "`exclude_cn_from_sans` has no effect: this common name is an alternative name too".to_owned(),
                 );
             }
+        } else if let Some(text) =
+            common_name.as_deref().filter(|it| !profile.common_names.is_empty() && it.contains('.'))
+            && let Ok(host) = CertificateName::parse_host(text)
+            && profile.choose_names(Some(text), names.clone()).is_ok_and(|chosen| !chosen.contains(&host))
+        {
+            warnings.push("the common name is no alternative name, because the role lacks its domain".to_owned());
         }
         Ok((common_name, names))
     }

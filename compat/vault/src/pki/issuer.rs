@@ -27,15 +27,7 @@ pub(super) enum File {
 /// Returns a file of the version that `path` names.
 pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, path: &[&str], file: File) -> Result<Reply, Error> {
     let (name, versions) = (engine.issuer.as_str(), call.client.ca_versions(engine.issuer)?);
-    let Some(active) = versions.last() else {
-        let message = format!("the mount has no CA yet: an admin sets it up with `chancery ca issuer create {name}`");
-        return match file {
-            // Consul recognizes a new mount by this.
-            File::CaDer | File::CaPem | File::ChainPem => Ok(Reply::Empty),
-            File::List => Err(Error::not_found()),
-            _ => Err(Error::invalid(message)),
-        };
-    };
+    let Some(active) = versions.last() else { return read_without_issuer(engine, path, file) };
     let imported = versions.iter().find(|version| version.is_imported);
     let selected = match path {
         ["issuer", reference, ..] if *reference != "default" && engine.issuer_id(reference) != name => {
@@ -60,7 +52,6 @@ pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, path: &[&str], fil
     let crl = |is_pem| call.client.crl(engine.issuer, version, is_pem);
     let blocks = || chain.certificates().iter().map(|der| to_pem("CERTIFICATE", der)).collect::<Vec<_>>();
     let own = || to_pem("CERTIFICATE", chain.certificate());
-    let record = |pem: String| json!({"certificate": pem, "revocation_time": 0, "revocation_time_rfc3339": ""});
     Ok(match file {
         File::CaDer => Reply::Raw(CERTIFICATE_DER, chain.certificate().to_vec()),
         File::CaPem => Reply::Raw(CERTIFICATE_PEM, own().into_bytes()),
@@ -91,6 +82,31 @@ pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, path: &[&str], fil
         File::CrlJson => embed(record("@".to_owned()), crl(true).await?, true),
         File::IssuerCrl => embed(json!({"crl": "@"}), crl(true).await?, false),
     })
+}
+
+/// Serves a mount whose issuer has no chain. If its CA stays in Vault, the migration has stored the certificates.
+fn read_without_issuer(engine: Engine<'_>, path: &[&str], file: File) -> Result<Reply, Error> {
+    let reference = if let ["issuer", reference, ..] = path { *reference } else { "default" };
+    let stored = engine.options(&format!("issuer/{}", engine.issuer_id(reference)));
+    let chain = stored.get("ca_chain").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
+    let own = stored.get("certificate").and_then(Value::as_str).unwrap_or_default();
+    match (file, crypto::pki_file::certificates(own.as_bytes()).unwrap_or_default().pop()) {
+        (File::CaDer, Some(der)) => Ok(Reply::Raw(CERTIFICATE_DER, der)),
+        (File::CaPem, Some(_)) => Ok(Reply::Raw(CERTIFICATE_PEM, own.trim_end().into())),
+        (File::CaJson, Some(_)) => Ok(Reply::Data(record(own.trim_end().to_owned()))),
+        (File::ChainPem, Some(_)) => Ok(Reply::Raw(CERTIFICATE_DER, chain.collect::<String>().trim_end().into())),
+        // Consul recognizes a new mount by this.
+        (File::CaDer | File::CaPem | File::ChainPem, None) => Ok(Reply::Empty),
+        (File::List, _) => Err(Error::not_found()),
+        _ => Err(Error::invalid(format!(
+            "the mount has no CA yet: an admin sets it up with `chancery ca issuer create {}`",
+            engine.issuer
+        ))),
+    }
+}
+
+fn record(pem: String) -> Value {
+    json!({"certificate": Value::String(pem), "revocation_time": 0, "revocation_time_rfc3339": ""})
 }
 
 /// Returns `data` with a PEM file in place of `@`. It can be large, so each chunk is escaped only when it is sent.

@@ -21,6 +21,8 @@ use crate::{Algorithm, Primitive};
 pub const MOUNT_LABEL: &str = "vault-mount";
 /// The start of the labels that store a key's options for Vault's tools, as in `vault-option/exportable=true`.
 pub const OPTION_LABEL_PREFIX: &str = "vault-option/";
+/// The entry of a mount's `vault_options` that lists the [`short_hash`] of each path whose engine stays in Vault.
+pub const OTHER_ENGINES_OPTION: &str = "other-engines";
 
 /// The most encryptions with random nonces under one key version (NIST SP 800-38D §8.3).
 pub const RANDOM_NONCES_MAX: u64 = 1 << 32;

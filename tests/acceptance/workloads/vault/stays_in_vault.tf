@@ -36,3 +36,15 @@ resource "vault_kv_secret_v2" "database" {
   name      = "database"
   data_json = jsonencode({ host = "db.${var.domain}" })
 }
+
+resource "vault_mount" "settings" {
+  provider = vault.old
+  path     = "settings"
+  type     = "kv"
+}
+
+resource "vault_kv_secret" "mail" {
+  provider  = vault.old
+  path      = "${vault_mount.settings.path}/mail"
+  data_json = jsonencode({ host = "mail.${var.domain}" })
+}

@@ -66,6 +66,8 @@ pub(crate) struct RequestGroup {
     pub(crate) request: VaultRequest,
     /// The fields that have a placeholder for an unknown value.
     pub(super) hashed: BTreeSet<String>,
+    /// Whether the body was dropped for its size.
+    pub(super) is_too_large: bool,
     pub(super) count: u64,
 }
 
@@ -76,7 +78,7 @@ struct GroupKey {
     method: &'static str,
     path: String,
     wrapped: bool,
-    /// JSON, in which options are still hashed.
+    /// JSON, in which options are still hashed. Empty if the request is too large.
     body: String,
 }
 
@@ -97,7 +99,9 @@ impl AuditLog {
         self.bytes = 0;
         let requests = std::mem::take(&mut self.requests).into_iter();
         let resolve = |(GroupKey { caller, engine, method, path, wrapped, body }, count): (GroupKey, u64)| {
-            let (mut body, mut hashed) = (serde_json::from_str(&body).unwrap_or_default(), BTreeSet::new());
+            let is_too_large = body.is_empty();
+            let mut body = Value::Object(serde_json::from_str(&body).unwrap_or_default());
+            let mut hashed = BTreeSet::new();
             replace_strings("", &mut body, &mut |name, value| match self.values.get(value) {
                 Some(known) => Some(known.clone()),
                 None if value.starts_with(HASHED) => {
@@ -108,7 +112,7 @@ impl AuditLog {
             });
             let (method, body, skip_validation) = (method.to_owned(), body.to_string(), !hashed.is_empty());
             let request = VaultRequest { principal: String::new(), method, path, body, wrapped, skip_validation };
-            RequestGroup { caller, engine, request, hashed, count }
+            RequestGroup { caller, engine, request, hashed, is_too_large, count }
         };
         requests.map(resolve).collect()
     }
@@ -157,14 +161,16 @@ impl AuditLog {
         let data = entry.pointer("/request/data").and_then(Value::as_object).filter(|_| !is_other_engine);
         let key = GroupKey { caller, engine: engine.to_owned(), method, path, wrapped, body: String::new() };
         let key_bytes = size_of::<GroupKey>() + key.caller.len() + key.engine.len() + key.path.len();
+        if key_bytes > REQUEST_BYTES_MAX {
+            self.unreadable += 1;
+            return;
+        }
+        let items = data.and_then(|data| data.get("batch_input")?.as_array()).map_or(0, Vec::len);
         // Stop at the first large body, because every item of a batch repeats the shared fields.
         let bodies = self.bodies(data.cloned().unwrap_or_default());
         let bodies = bodies.map(|body| (key_bytes + body.len() <= REQUEST_BYTES_MAX).then_some(body));
-        let Some(bodies) = bodies.collect::<Option<BTreeSet<_>>>() else {
-            self.unreadable += 1;
-            return;
-        };
-        for body in bodies {
+        let bodies = bodies.collect::<Option<BTreeSet<_>>>().filter(|_| items <= VAULT_BATCH_ITEMS_MAX);
+        for body in bodies.unwrap_or_else(|| [String::new()].into()) {
             let bytes = key_bytes + body.len();
             let count = self.requests.entry(GroupKey { body, ..key.clone() }).or_default();
             self.bytes += if *count == 0 { bytes } else { 0 };
@@ -181,6 +187,8 @@ impl AuditLog {
             |mount: &&String| format!("{display_name}-").starts_with(&format!("{mount}/").replace('/', "-"));
         let method = match mount.strip_prefix("auth/").filter(|_| is_login) {
             Some(mount) => mount.trim_end_matches('/'),
+            // The token of `vault operator init`.
+            None if display_name == "root" => "token",
             None => self
                 .auth_mounts
                 .iter()

@@ -89,8 +89,11 @@ fn data_takes_no_memory_and_is_never_sent() {
     // Reading stops at the first item, because all repeat the large field.
     let items: Vec<Value> = (0..100).map(|number| json!({"unknown": number})).collect();
     log.read_line(&encryption(json!({"data": {"alt_names": "a".repeat(REQUEST_BYTES_MAX), "batch_input": items}})));
-    assert!(log.bytes < 1_000 && log.unreadable == 2);
-    assert_eq!(describe(&mut log), "auth/ar/app: 1000 POST team/transit/encrypt/a {\"plaintext\":\"AAAA\"} {}\n");
+    log.read_line(&encryption(json!({"data": {"batch_input": vec![json!({}); VAULT_BATCH_ITEMS_MAX + 1]}})));
+    assert!(log.bytes < 1_000);
+    let groups = log.take();
+    let groups: Vec<_> = groups.iter().map(|it| (it.count, it.is_too_large, it.request.body.as_str())).collect();
+    assert_eq!(groups, [(3, true, "{}"), (1_000, false, r#"{"plaintext":"AAAA"}"#)]);
 }
 
 #[test]

@@ -37,8 +37,21 @@ pub struct DetailError;
 
 /// Name of the field that counts the fields that did not fit.
 const OMITTED_FIELD: &str = "omitted";
-/// The fields that say who asked for a call and who allowed it. In a full record, each displaces the last other field.
-const KEPT_FIELDS: [&str; 5] = ["approval", "approved_by", "caller_certificate", "policy", "requested_by"];
+/// The fields that say who asked for a call and who allowed it, and those by which the detector recognizes a harmful
+/// change. In a full record, each displaces the last other field.
+const KEPT_FIELDS: &[&str] = &[
+    "approval",
+    "approved_by",
+    "caller_certificate",
+    "forced",
+    "label_removed",
+    "old_deletion_protection",
+    "old_vault_name",
+    "policy",
+    "requested_by",
+    "sensitive",
+    "weakened",
+];
 /// Maximum length of a field name.
 const NAME_BYTES_MAX: usize = 64;
 /// Worst-case leaf size: all detail fields and the record's three other texts at maximum length, plus JSON overhead.
@@ -54,7 +67,7 @@ impl Detail {
     }
 
     /// Sets a field, replacing any previous value. If the field limit is reached, a new field is only counted as
-    /// omitted, unless it says who allowed the call.
+    /// omitted, unless it says who allowed the call or marks a harmful change.
     ///
     /// `name` is a literal in the code, never client input: snake case, at most 64 bytes.
     #[must_use]
@@ -197,10 +210,10 @@ mod tests {
         let replaced = detail.clone().text("fact_00", "again");
         assert_eq!(replaced.get("fact_00"), Some(&DetailValue::Text(Text::sanitize("again"))));
         assert_eq!(replaced.get("omitted"), Some(&DetailValue::Count(3)));
-        let allowed = detail.count("policy", 1).count("approval", 1).count("approved_by", 1);
-        assert!(["policy", "approval", "approved_by"].iter().all(|name| allowed.get(name).is_some()));
+        let allowed = detail.count("policy", 1).count("approval", 1).count("approved_by", 1).count("weakened", 1);
+        assert!(["policy", "approval", "approved_by", "weakened"].iter().all(|name| allowed.get(name).is_some()));
         assert_eq!(allowed.iter().count(), AUDIT_DETAIL_FIELDS_MAX + 1);
-        assert_eq!(allowed.get("omitted"), Some(&DetailValue::Count(6)));
+        assert_eq!(allowed.get("omitted"), Some(&DetailValue::Count(7)));
     }
 
     #[test]

@@ -35,5 +35,6 @@ falsepositives:
   - A service has grown, or a large job has run for the first time. Raise the budget.
 level: high
 chancery.summary: >-
-  {subject} was refused {method} on {target}, because it needed {unmapped.detail.budget_needed} items, and only
-  {unmapped.detail.budget_left} are left of the {unmapped.detail.budget_source} budget of {unmapped.detail.budget}.
+  {subject} was refused {method} on {target} by the {unmapped.detail.budget_source} budget of {unmapped.detail.budget}
+  (items needed: {unmapped.detail.budget_needed}, left: {unmapped.detail.budget_left}), which another credential may
+  have used up.

@@ -51,8 +51,19 @@ impl Detector {
         self.baselines.accept(event);
         let learned = self.baselines.observe(event, &self.config, &mut found);
         let annotation = was_allowed.then_some((WAS_ALLOWED, "1")).or(learned);
-        let annotated = annotation.map(|(name, value)| event.annotated(name, value));
+        let annotated = annotation.map(|(name, value)| {
+            let mut annotated = event.annotated(name, value);
+            let tight = self.baselines.tight_budget(event);
+            annotated.details.extend(tight.map(|budget| ("tight_budget".to_owned(), budget.to_string().into())));
+            annotated
+        });
         self.rules.observe(annotated.as_ref().unwrap_or(event), &self.config, &mut found);
+        // The credential that finds a budget used up need not be the one that used it.
+        for alert in found.iter_mut().filter(|alert| alert.rule.as_str() == "budget") {
+            if !self.baselines.has_main_credential(event, &self.config) {
+                alert.credential.clear();
+            }
+        }
         self.report(found, alerts);
     }
 

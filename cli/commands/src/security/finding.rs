@@ -227,10 +227,18 @@ fn next_commands(finding: &Finding) -> Vec<String> {
     let principal = agent.as_ref().unwrap_or(&finding.subject);
     // An attacker may have chosen the subject, and the line is meant to be pasted into a shell.
     let principal = printable(principal).replace('\'', r"'\''");
-    let since = rfc3339(finding.first_event_time.as_ref()).map(|time| format!(" --since {time}")).unwrap_or_default();
+    let counted_since = finding.incident.as_ref().and_then(|incident| incident.start_time.as_ref());
+    let start = counted_since.into_iter().chain(&finding.first_event_time).min_by_key(|time| time.seconds);
+    let since = rfc3339(start).map(|time| format!(" --since {time}")).unwrap_or_default();
     let mut commands = vec![format!("chancery audit search --principal '{principal}'{since}")];
     let revoke = finding.incident.iter().map(|incident| printable(&incident.revoke_command));
     commands.extend(revoke.filter(|command| !command.is_empty()));
+    let is_login = types::SpiffeId::parse(&finding.subject).is_ok_and(|id| id.login_role().is_some());
+    if is_login && commands.iter().any(|command| command.starts_with("chancery auth token revoke")) {
+        commands
+            .push("# If the thief can log in again, revoke the secret IDs too, and give the service a new one:".into());
+        commands.push(format!("chancery security identity revoke '{principal}'"));
+    }
     if finding.response.as_ref().is_some_and(|response| response.state == "active") {
         commands.push(format!("chancery security response undo {id}"));
     }

@@ -61,6 +61,9 @@ pub(super) struct Pair {
     /// The same for the uses of a sensitive key that wait for a verdict.
     unconfirmed: u8,
     last_use: Time,
+    /// The hash of the credential of the last use that waits for a verdict.
+    #[serde(default)]
+    credential: u64,
 }
 
 impl Keys {
@@ -95,6 +98,7 @@ impl Keys {
         }
         if is_exposed && knows_users {
             pair.unconfirmed |= bit;
+            pair.credential = hash(&[event.credential.as_str()]);
             return Some(sensitive());
         }
         let had_used = pair.kinds != 0;
@@ -135,14 +139,22 @@ impl Keys {
         Some(usage)
     }
 
-    /// Accepts the uses of sensitive keys in a finding.
-    pub(super) fn accept(&mut self, benign: &BenignFinding<'_>) {
+    /// Accepts the uses of sensitive keys in a finding: of the `keys` that it lists, and by its `credential`. A key
+    /// that only another credential has used stays unconfirmed, because that one may be stolen.
+    pub(super) fn accept(&mut self, benign: &BenignFinding<'_>, credential: &str, keys: &str) {
         let subject = hash(&[benign.subject]);
-        for (_, pair) in self.pairs.range_mut((subject, 0)..=(subject, u64::MAX)) {
-            if benign.rule == "sensitive-key" && pair.last_use >= *benign.period.start() {
+        let listed: Vec<u64> = keys.split(' ').map(|key| hash(&[key])).collect();
+        for (id, pair) in self.pairs.range_mut((subject, 0)..=(subject, u64::MAX)) {
+            let is_covered = credential.is_empty() || pair.credential == hash(&[credential]) || listed.contains(&id.1);
+            if benign.rule == "sensitive-key" && is_covered && pair.last_use >= *benign.period.start() {
                 pair.kinds |= pair.unconfirmed;
             }
         }
+    }
+
+    pub(super) fn discard_recent_peaks(&mut self, key: &str) {
+        let peaks = self.keys.get_mut(&hash(&[key])).and_then(|key| key.peaks.as_deref_mut());
+        peaks.into_iter().flatten().for_each(Peak::discard_recent);
     }
 
     /// Returns the resource name that has this hash.

@@ -20,7 +20,8 @@ impl Kind {
         let method = event.method();
         let kind = match method.strip_prefix("Batch").unwrap_or(method) {
             "Decrypt" | "DecryptStream" | "AsymmetricDecrypt" | "DecryptForSubject" => Self::Decrypt,
-            "ExportKmipObject" | "DecryptWithKmipObject" => Self::Decrypt,
+            // With the caller's IV, encryption also decrypts GCM.
+            "ExportKmipObject" | "DecryptWithKmipObject" | "EncryptWithKmipObject" => Self::Decrypt,
             // After a rewrap to a newer version of the same key, reading the data takes the same calls as before.
             "ReEncrypt"
                 if event.text("to") != Some(event.resource.as_str())

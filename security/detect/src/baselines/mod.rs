@@ -31,7 +31,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 use types::detection::{Alert, EvidenceSource};
-use types::{Action, Millis, Time};
+use types::{Action, Budget, Millis, Time};
 
 use self::annotation::{Annotation, FirstUse};
 use self::call::Call;
@@ -149,17 +149,42 @@ impl Baselines {
         self.certificates.advance(if self.is_awaiting_log { Time::EPOCH } else { complete_until }, context);
     }
 
-    /// Learns the behavior of a finding, if the event resolves one as benign.
+    /// Learns the behavior of a finding, if the event resolves one as benign. After the verdict `malicious`, its keys
+    /// lose their recent peaks, so that the theft does not raise their suggested budgets.
     pub(crate) fn accept(&mut self, event: &Event) {
+        if !event.is_one_of(&[Action::ResolveFinding]) || event.outcome != Outcome::Allow || event.changed_nothing() {
+            return;
+        }
+        let keys = event.text("keys").unwrap_or_default();
+        if event.text("verdict") == Some("malicious") {
+            keys.split(' ').for_each(|key| self.keys.discard_recent_peaks(key));
+        }
         let Some(benign) = BenignFinding::from_event(event, self.observed) else { return };
         self.identities.accept(&benign);
-        self.keys.accept(&benign);
-        self.totals.close(benign.subject, event.text("subject_credential").unwrap_or_default());
+        let credential = event.text("subject_credential").unwrap_or_default();
+        self.keys.accept(&benign, credential, keys);
+        self.totals.close(benign.subject, credential);
         self.traffic.accept(&benign);
     }
 
     pub(crate) fn usual_decryptions(&self, key: &str) -> Option<UsualDecryptions> {
         self.keys.usual_decryptions(key, self.latest)
+    }
+
+    /// Returns a budget that the event gives a key, if the key's usual use does not fit in it.
+    pub(crate) fn tight_budget(&self, event: &Event) -> Option<Budget> {
+        let usual = self.usual_decryptions(&event.resource)?;
+        let peaks = [(MINUTE, usual.per_minute), (HOUR, usual.per_hour), (DAY, usual.per_day)];
+        ["new_shared_budget", "new_budget"]
+            .into_iter()
+            .filter_map(|name| event.text(name)?.parse::<Budget>().ok())
+            .find(|budget| peaks.iter().any(|(period, peak)| *period <= budget.period && *peak > budget.items))
+    }
+
+    /// Returns whether the event's credential has taken much of its identity's items in this minute and the last.
+    pub(crate) fn has_main_credential(&self, event: &Event, config: &Config) -> bool {
+        Call::new(event, config)
+            .is_some_and(|call| !self.totals.main_credential(&call, event.at.before(MINUTE)).is_empty())
     }
 
     /// Adds to an alert of any rule what its credential has taken, and keeps counting for it.
@@ -222,11 +247,7 @@ impl<'a> BenignFinding<'a> {
     /// Reads the event that resolves a finding, at the observed time `now`. A verdict by the finding's own subject is
     /// ignored, or a thief could approve its own theft.
     fn from_event(event: &'a Event, now: Millis) -> Option<Self> {
-        if !event.is_one_of(&[Action::ResolveFinding])
-            || event.outcome != Outcome::Allow
-            || event.text("verdict") != Some("benign")
-            || event.changed_nothing()
-        {
+        if event.text("verdict") != Some("benign") {
             return None;
         }
         let subject = event.text("subject").filter(|name| !name.eq_ignore_ascii_case(&event.subject))?;

@@ -32,8 +32,18 @@ impl Event {
         if let Some(author) = event.text("requested_by").filter(|name| is_step && *name != event.subject) {
             (event.subject, event.address, event.credential) = (author.to_owned(), None, String::new());
         }
-        event.count = event.number("calls").or_else(|| event.number("items")).unwrap_or(1).max(1);
+        let count = event.number("calls").or_else(|| event.number("items"));
+        event.count = count.unwrap_or(1).max(1);
+        if count.is_some() && event.is_failed_batch() {
+            event.outcome = Outcome::Fail;
+        }
         event
+    }
+
+    /// Returns whether no item of an allowed batch succeeded. Such a batch counts as a failed call.
+    pub(crate) fn is_failed_batch(&self) -> bool {
+        let is_empty = self.number("items") == Some(0) && self.is_key_operation();
+        self.reason.is_empty() && (is_empty || self.successes() == 0)
     }
 
     /// Returns whether the event is a refusal because its subject is contained, quarantined or revoked. Such an event

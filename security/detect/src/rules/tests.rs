@@ -110,6 +110,15 @@ fn denial_on_a_sensitive_key_has_its_own_rule() {
 }
 
 #[test]
+fn only_the_clusters_protection_policy_has_its_denials_reported() {
+    let count = |policy: &str| {
+        run([record(0, ADMIN, "KeyService.DisableKey", &key(0), DENIED, json!({"policy": policy}))]).len()
+    };
+    let policies = ["policies/protect-keys#1", "policies/other#1", "namespaces/pay/policies/protect-keys#1"];
+    assert_eq!(policies.map(count), [1, 0, 0]);
+}
+
+#[test]
 fn probing_counts_refused_routes_but_not_habits() {
     let found = |reason: &str, route: &str| {
         let refused = |n: u64| {
@@ -378,7 +387,7 @@ fn budget_is_reported_when_it_is_low_and_when_it_refuses() {
     let found = run([call(0, "", json!({})), call(1, "", details.clone()), call(2, "BUDGET_EXHAUSTED", details)]);
     let kinds: Vec<_> = found.iter().map(|alert| (alert.rule.as_str(), alert.severity, alert.steps.len())).collect();
     assert_eq!(kinds, [("budget", Severity::Low, 0), ("budget", Severity::High, 0)]);
-    assert!(found[1].summary.ends_with("needed 20 items, and only 7 are left of the key budget of 100/1h."));
+    assert!(found[1].summary.contains("by the key budget of 100/1h (items needed: 20, left: 7)"));
 }
 
 #[test]

@@ -24,7 +24,7 @@ const NORMALIZED_NAMES: &[&str] = &[
     "count",
 ];
 /// The fields that no routine call has, of which each is also a detail, and the other details that none has.
-pub(super) const RARE_NAMES: &[&str] = &["weakened", "key_usage", "first_use", "unusual_name"];
+pub(super) const RARE_NAMES: &[&str] = &["weakened", "key_usage", "first_use", "unusual_name", "tight_budget"];
 pub(super) const RARE_DETAILS: &[&str] = &["budget_left"];
 /// The OCSF fields, apart from the details.
 const SINK_NAMES: &[&str] = &[
@@ -68,7 +68,8 @@ impl<'a> Fields<'a> {
     /// Returns what `audit::OcsfEvent` has at the path.
     fn sink_field(&self, path: &str) -> Option<EventValue<'a>> {
         let event = self.event;
-        let recorded = || if event.has("would_deny") { Outcome::Allow } else { event.outcome };
+        let recorded =
+            || if event.has("would_deny") || event.is_failed_batch() { Outcome::Allow } else { event.outcome };
         match path {
             "api.operation" => text(&event.operation),
             "api.service.name" => text(event.operation.split_once('.')?.0),
@@ -109,7 +110,7 @@ impl rsigma_eval::Event for Fields<'_> {
             "own_attempt" => self.get_field("attempt"),
             "address" => text(event.address?.to_string()),
             "count" => number(event.count),
-            "key_usage" | "first_use" | "unusual_name" => text(event.text(path)?),
+            "key_usage" | "first_use" | "unusual_name" | "tight_budget" => text(event.text(path)?),
             "weakened" => text(weakened(event)?),
             _ => self.sink_field(path),
         }

@@ -63,6 +63,8 @@ pub(super) fn revoke_command(state: &State, row: &Finding) -> Option<String> {
     // AWS credentials end with the token that created them.
     let arguments = match (CredentialType::split_parent(&row.credential), subject) {
         _ if row.is_benign() => return None,
+        // Another caller may have used up the budget.
+        _ if row.rule.as_str() == "budget" && row.credential.is_empty() => return None,
         (Some((Token | Login | FixedToken | SecretId | Certificate, id)), _) => format!("auth token revoke {id}"),
         (Some((Key, _)), Principal::Operator(name)) => format!("auth operator revoke {name}"),
         (_, Principal::Agent(name)) => format!("agent ban {name}"),

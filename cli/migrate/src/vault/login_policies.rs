@@ -38,6 +38,8 @@ pub(super) struct Section {
 pub(super) struct LoginPolicies {
     /// By the short name of the login role. Text before the first heading of a policy has an empty name.
     pub(super) sections: BTreeMap<String, Section>,
+    /// The namespace of each login role, by its short name. Its heading there overrides those that other tenants hold.
+    pub(super) homes: BTreeMap<String, String>,
     /// The resource names of the policies.
     names: BTreeSet<String>,
     /// The namespaces that have been read.
@@ -74,6 +76,7 @@ impl LoginPolicies {
             let section = self.sections.entry(id.to_owned()).or_default();
             let text = section.statements.entry(namespace.to_owned()).or_default();
             match heading.and_then(|(_, rest)| rest.split_once(' ')) {
+                Some(_) if !section.path.is_empty() && self.homes.get(id).is_none_or(|home| home != namespace) => {}
                 Some((digest, path)) => (section.digest, section.path) = (digest.to_owned(), path.to_owned()),
                 None => text.extend([line, "\n"]),
             }
@@ -120,6 +123,16 @@ pub(super) fn digest(role: &LoginRole, statements: &Statements) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn heading_in_the_namespace_of_the_login_wins() {
+        let mut stored = LoginPolicies { homes: [("r".to_owned(), "b".to_owned())].into(), ..Default::default() };
+        for namespace in ["a", "b", "c"] {
+            let (name, text) = (format!("{namespace}/policies/{NAME_PREFIX}1"), format!("{HEADING}r 0 {namespace}"));
+            stored.add(namespace, Policy { name, text, ..Policy::default() });
+        }
+        assert_eq!(stored.sections["r"].path, "b");
+    }
 
     #[test]
     fn sections_survive_packing_and_reveal_changes() {

@@ -43,6 +43,7 @@ pub(super) async fn plan(plan: &mut Plan<'_>) -> Result<(), Failure> {
         return Ok(());
     }
     let roles = fetch_all(ListLoginRolesRequest::default(), &client.login_roles()).await?;
+    plan.login_policies.homes.extend(roles.iter().map(|it| (short_name(&it.name).to_owned(), it.namespace.clone())));
     for name in plan.engines.iter().map(|engine| &engine.namespace).chain([&migration.namespace]) {
         plan.login_policies.read(client, &format!("namespaces/{name}")).await?;
     }

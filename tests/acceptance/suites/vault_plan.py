@@ -225,7 +225,7 @@ class OpenBao(MoveCase):
         cls.old = old = Server(f"127.0.0.1:{free_port()}", certificate)
         listener = {"address": old.address, "tls_cert_file": str(certificate), "tls_key_file": str(key)}
         cls.audit_log = cluster.directory / "bao-audit.log"
-        audit = [{"file": {"file": {"options": {"file_path": str(cls.audit_log)}}}}]
+        audit = [{"type": "file", "path": "file", "options": {"file_path": str(cls.audit_log)}}]
         settings = {"listener": [{"tcp": listener}], "storage": {"inmem": {}}, "audit": audit}
         config = cluster.write("bao.json", json.dumps(settings))
         process = cluster.spawn("bao", [cls.program, "server", f"-config={config}"])
@@ -300,7 +300,9 @@ class OpenBao(MoveCase):
         logins = {"auth/approle/app": "create-secret-id", "auth/token/app": "create-token"}
         verified = self.actions(env, "verify")
         self.assertEqual({verified[f"login-role {path}"] for path in logins}, {"verified"})
-        report = json.loads(self.migrate(env, "verify", "--audit-log", self.audit_log, "-o", "json", fails=True))
+        # A client's login may be older than the log.
+        log = self.cluster.write("later.log", re.sub(r"(?m)^.*approle/login.*\n", "", self.audit_log.read_text()))
+        report = json.loads(self.migrate(env, "verify", "--audit-log", log, "-o", "json", fails=True))
         failing = {name: set().union(*caller["failures"].values()) for name, caller in report["callers"].items()}
         del failing["auth/token/root"]
         self.assertEqual(failing, dict.fromkeys(logins, {"POST transit/hash"}), report)

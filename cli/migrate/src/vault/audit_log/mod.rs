@@ -182,7 +182,10 @@ impl AuditLog {
     fn identify(&mut self, entry: &Value, engine: &str, path: &str, mount: &str) -> String {
         let (issued, display_name) = (text(entry, "/response/auth/accessor"), text(entry, "/auth/display_name"));
         let is_login = path.starts_with("auth/") && engine != "token" && entry.pointer("/response/auth").is_some();
-        // A display name starts with the path of the auth method, which has hyphens for slashes.
+        // A display name starts with the path of the auth method, which has hyphens for slashes. In a namespace,
+        // that path starts with `NAMESPACE/auth/`.
+        let prefix = format!("{}-auth-", self.namespace.replace('/', "-"));
+        let display_name = display_name.strip_prefix(&prefix).unwrap_or(display_name);
         let is_prefix =
             |mount: &&String| format!("{display_name}-").starts_with(&format!("{mount}/").replace('/', "-"));
         let method = match mount.strip_prefix("auth/").filter(|_| is_login) {
@@ -205,7 +208,8 @@ impl AuditLog {
             (None, "token") => token_path(&Data(entry.get("auth").cloned().unwrap_or_default()).list("token_policies")),
             (None, _) => format!("auth/{method}/{role}"),
         };
-        if !issued.is_empty() && (is_login || (path == "auth/token/create" && method != "token")) {
+        let is_orphan = entry.pointer("/request/data/no_parent").and_then(Value::as_bool) == Some(true);
+        if !issued.is_empty() && (is_login || (path == "auth/token/create" && method != "token" && !is_orphan)) {
             if self.tokens.len() >= TOKENS_MAX {
                 self.tokens.clear();
             }

@@ -40,7 +40,7 @@ struct Decision {
 }
 
 /// Returns an item for each selected login. It fails if the login may do more here than in Vault. Also returns a
-/// failed item for each PKI role or issuer that differs from Vault's.
+/// failed item for each auth method, PKI role or issuer that differs from Vault's.
 pub(super) async fn verify(migration: &Migration) -> Result<Vec<Item>, Failure> {
     let (mut items, mut unused) = (Vec::new(), BTreeSet::from_iter(&migration.accepted));
     let plan = Plan::build(migration).await?;
@@ -53,6 +53,17 @@ pub(super) async fn verify(migration: &Migration) -> Result<Vec<Item>, Failure> 
     for (item, used) in futures::stream::iter(checks).buffered(CONCURRENCY).collect::<Vec<_>>().await {
         unused.retain(|case| !used.contains(case));
         items.push(item);
+    }
+    let pod_logins = plan.logins.iter().filter(|it| it.current.is_some() && !it.role.service_accounts.is_empty());
+    for method in pod_logins.filter_map(|login| Some(login.path.rsplit_once('/')?.0)).collect::<BTreeSet<_>>() {
+        let case = format!("{method}=deleted-pods");
+        if !unused.remove(&case) {
+            let message = format!(
+                "unlike in Vault, the token of a deleted pod or service account logs in until it expires: give the \
+                 pods tokens with a short `expirationSeconds`, and pass `--accept-wider {case}`"
+            );
+            items.push(Item::failed("auth-method", method, &Failure::new(Exit::Unverified, message)));
+        }
     }
     for Step { mut item, documents, .. } in plan.steps {
         let (path, kind) = (item.path.clone(), item.kind);

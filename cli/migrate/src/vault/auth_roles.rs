@@ -162,6 +162,8 @@ pub(super) fn wider_conditions(role: &LoginRole, other: &LoginRole) -> Vec<&'sta
         limit.parse::<IpNet>().is_ok_and(|limit| range.parse::<IpNet>().is_ok_and(|range| limit.contains(&range)))
     };
     let ranges = &other.allowed_ip_ranges;
+    // A periodic token can be renewed forever, so it outlasts any other.
+    let lifetime = |role: &LoginRole| [role.token_period, role.token_max_ttl].map(|it| it.map_or(0, |it| it.seconds));
     let conditions = [
         ("another role ID", role.role_id != other.role_id),
         ("another identity provider", role.identity_provider != other.identity_provider),
@@ -169,6 +171,7 @@ pub(super) fn wider_conditions(role: &LoginRole, other: &LoginRole) -> Vec<&'sta
         ("more service accounts", exceeds(&role.service_accounts, &other.service_accounts, matches_pattern)),
         ("more addresses", !ranges.is_empty() && exceeds(&role.allowed_ip_ranges, ranges, contains)),
         ("other claims", other.required_claims.iter().any(|claim| !role.required_claims.contains(claim))),
+        ("longer-lived tokens", lifetime(role) > lifetime(other)),
     ];
     conditions.into_iter().filter_map(|(name, is_wider)| is_wider.then_some(name)).collect()
 }
@@ -248,6 +251,13 @@ mod tests {
         let (loose, tight) = (role("a*", "", "10.0.0.0/8"), role("ab", "vault", "10.1.0.0/16"));
         assert_eq!(wider_conditions(&loose, &tight), ["more audiences", "more service accounts", "more addresses"]);
         assert!(wider_conditions(&tight, &loose).is_empty() && wider_conditions(&loose, &loose).is_empty());
+
+        let short = LoginRole { token_max_ttl: duration(60), ..tight.clone() };
+        let periodic = LoginRole { token_period: duration(30), token_max_ttl: None, ..tight.clone() };
+        for (longer, shorter) in [(&tight, &short), (&periodic, &tight)] {
+            assert_eq!(wider_conditions(longer, shorter), ["longer-lived tokens"]);
+            assert!(wider_conditions(shorter, longer).is_empty());
+        }
     }
 
     #[test]

@@ -40,6 +40,9 @@ class Refused(Exception):
     def is_by_budget(self):
         return "budget of" in str(self)
 
+    def is_by_policy(self):
+        return "forbidden by the policy" in str(self)
+
 
 class Stage(contextlib.ExitStack):
     """A node that serves all three APIs, with an agent and a CA. Leaving the context ends the actors' routines."""
@@ -123,7 +126,8 @@ class Actor:
             request = ["--socket", self.stage.socket, "--id", self.principal, "--audience", self.stage.audience]
             token = wait_for("a JWT-SVID", lambda: run(tools.chancery(), "agent", "svid", "token", *request))
         else:
-            token = self.cli("auth", "token", "create")
+            # On a busy machine, a routine outlasts the default lifetime.
+            token = self.cli("auth", "token", "create", "--ttl", "1h")
         return APIS[api](self.stage, self, token.strip(), source)
 
     def use_own_key(self):

@@ -402,11 +402,14 @@ ATTACKS = [
         runs_alone=True,
     ),
 ]
-# The attacks that can finish before their response. Which of them do depends on the speed of the machine and the build.
-RACES = [
+# The attacks that the guide's policy denies. They also run without it, and then race their response.
+DENIED = [
     "A first-time caller unwraps 5 backup keys",
     "Disable 15 keys that services use",
     "Delete 3 keys that services use",
+]
+# The attacks that can finish before their response. Which of them do depends on the speed of the machine and the build.
+RACES = [
     "Certificates for 222 new names",
     "Guess the names of 30 keys",
     "Grant oneself a role, and decrypt 5 records",

@@ -13,15 +13,17 @@ from harness.actor import APIS, KEYS, Actor, Refused, Stage
 from harness.cases import ATTACKS, PROCEDURES, SERVICE_JOBS
 from harness.cluster import ClusterCase
 from harness.guide import blocks
-from harness.process import run, step, wait_for
+from harness.process import CommandFailed, run, step, wait_for
 from harness.shop import LEARNING_SECONDS
 
+GUIDE, POLICY_FILE = "operate/detection.md", "protect-keys.cedar"
 SEVERITIES = ["low", "medium", "high", "critical"]
 # How many jobs or fast attacks run at once. More would only slow each other down.
 BUSY_CASES = 4
 # A canary that only the test uses, to learn how far the detector has read.
 SENTINEL = "sentinel"
 OUTCOMES = """\
+denied: the guide's policy refused it before it had anything.
 bounded: a budget refused it before it had everything.
 stopped: a response refused it before it had everything.
 late: it had everything before the response, and its credential no longer works.
@@ -89,10 +91,13 @@ class Trial:
 
     def missing_rules(self):
         variants = lambda rule, severity: {f"{rule} {each}" for each in SEVERITIES[SEVERITIES.index(severity) :]}
-        return [each for each in self.case.expected if not variants(*each.split()) & self.rules()]
+        expected = ["sensitive-key-denied medium"] if self.outcome() == "denied" else self.case.expected
+        return [each for each in expected if not variants(*each.split()) & self.rules()]
 
     def outcome(self):
-        """Returns a word of `OUTCOMES`, `failed` for a refusal that neither a budget nor a response explains, or ``."""
+        """Returns a word of `OUTCOMES`, `failed` for a refusal that no control explains, or ``."""
+        if self.refusal and self.refusal.is_by_policy() and not any(each.served for each in self.clients):
+            return "denied"
         if self.refusal:
             return "bounded" if self.refusal.is_by_budget() else "stopped" if self.is_locked_out else "failed"
         return "late" if self.is_locked_out else ""
@@ -133,7 +138,8 @@ class Live(ClusterCase):
         # Services that only have their routine, and services whose false finding is followed by a theft.
         cls.bystanders = trials_of([cases.Case("Bystander", None, cases.ALL)])
         cls.victims = trials_of([cases.Case("Victim", None, cases.ALL)])
-        everyone = cls.attacks + cls.bystanders + cls.victims + cls.jobs
+        cls.before_policy = trials_of(case for case in ATTACKS if case.name in cases.DENIED)
+        everyone = cls.attacks + cls.before_policy + cls.bystanders + cls.victims + cls.jobs
         step("create the identities")
         with ThreadPoolExecutor(BUSY_CASES) as pool:
             list(pool.map(lambda trial: trial.cast(stage), everyone))
@@ -152,22 +158,31 @@ class Live(ClusterCase):
         cls.findings_about_routines = [finding for each in cls.attacks + cls.bystanders for finding in each.findings]
 
         step("follow the guide")
-        cls.follow_guide(cls.attacks + cls.bystanders)
+        cls.follow_guide(cls.attacks + cls.before_policy + cls.bystanders)
         # An enforced rule also responds to its findings of the last minutes.
         cls.collect(cls.jobs)
         print("\nThe guide's rules respond to these jobs:", *filter(Trial.steps, cls.jobs), "", sep="\n  ", flush=True)
 
-        step("run the attacks")
+        step("run the short attacks without the guide's policy")
+        cls.play(cls.before_policy)
+        cls.finish("Attack without the policy", cls.before_policy)
+
+        step("apply the policy, and run all attacks")
+        cls.apply_policy(cls.attacks + cls.bystanders)
         cls.play([each for each in cls.attacks if not each.case.runs_alone])
         cls.collect(cls.attacks)
         cls.play([each for each in cls.attacks if each.case.runs_alone])
-        cls.collect(cls.attacks + cls.bystanders)
-        for trial in cls.attacks:
+        cls.finish("Attack", cls.attacks)
+        print(OUTCOMES, flush=True)
+
+    @classmethod
+    def finish(cls, title, attacks):
+        cls.collect(attacks + cls.bystanders)
+        for trial in attacks:
             trial.check_lockout()
             for actor in trial.actors:
                 actor.stop_routine()
-        print_table("Attack", cls.attacks)
-        print(OUTCOMES, flush=True)
+        print_table(title, attacks)
 
     @classmethod
     def play(cls, trials):
@@ -193,18 +208,21 @@ class Live(ClusterCase):
             trial.collect(findings)
 
     @classmethod
+    def follow(cls, block, changes):
+        """Runs a block of the guide, after replacing each key of `changes` with its value."""
+        script, directory = block.script.replace(" --namespace pay", ""), cls.cluster.directory
+        for old, new in changes.items():
+            assert old in script, f"the guide no longer has `{old}` in:\n{script}"
+            script = script.replace(old, new)
+        env = cls.cluster.cli_environment() | {"PATH": f"{directory}:{os.environ['PATH']}"}
+        return run("sh", "-ec", script, env=env, timeout=tools.INSTALL_TIMEOUT)
+
+    @classmethod
     def follow_guide(cls, trials):
         """Runs the guide's commands with our names. Every budget is the one that the cluster suggests."""
-        canary, suggest, budget, sensitive, enforce = blocks("operate/detection.md", "Protect your keys")
-        env = cls.cluster.cli_environment() | {"PATH": f"{cls.cluster.directory}:{os.environ['PATH']}"}
+        canary, suggest, budget, sensitive, enforce = blocks(GUIDE, "Protect your keys")
         (cls.cluster.directory / "chancery").symlink_to(tools.chancery())
-
-        def follow(block, changes):
-            script = block.script.replace(" --namespace pay", "")
-            for old, new in changes.items():
-                assert old in script, f"the guide no longer has `{old}` in:\n{script}"
-                script = script.replace(old, new)
-            return run("sh", "-ec", script, env=env, timeout=tools.INSTALL_TIMEOUT)
+        follow = cls.follow
 
         def protect(trial):
             key = trial.actors[0].key
@@ -217,6 +235,19 @@ class Live(ClusterCase):
         with ThreadPoolExecutor(BUSY_CASES) as pool:
             list(pool.map(protect, trials))
         follow(enforce, {"$rule": "$rule --yes"})
+
+    @classmethod
+    def apply_policy(cls, trials):
+        """Follows the guide's last step, for every key that is in use."""
+        group, label, apply = blocks(GUIDE, "Deny the first call")
+        users = [actor.principal for each in trials if each.case.is_sensitive for actor in each.actors]
+        cls.follow(group, {"spiffe://example.org/ns/pay/restore": " --member ".join(users)})
+        keys = [each.actors[0].key for each in trials]
+        keys += [key for each in trials for key in cases.used_keys(each.actors[0], each.case.keys)]
+        with ThreadPoolExecutor(BUSY_CASES) as pool:
+            list(pool.map(lambda key: cls.follow(label, {"cards": key}), keys))
+        (policy,) = re.findall(r"```cedar\n(.*?)```", (tools.REPOSITORY / "docs" / GUIDE).read_text(), re.DOTALL)
+        cls.follow(apply, {POLICY_FILE: str(cls.cluster.write(POLICY_FILE, policy))})
 
     @classmethod
     def steal_after_a_warm_up(cls, trial):
@@ -258,26 +289,40 @@ class Live(ClusterCase):
         self.assertEqual([str(each) for each in self.jobs if each.case in SERVICE_JOBS and each.steps()], [])
 
     def test_attacks_fail_only_because_of_a_control(self):
-        broken = [each for each in self.attacks if each.error or each.outcome() == "failed"]
+        broken = [each for each in self.attacks + self.before_policy if each.error or each.outcome() == "failed"]
         self.assertEqual([f"{each}: {each.error or each.refusal}" for each in broken], [])
 
     def test_attacks_are_reported(self):
         print("\nReported:", end=" ")
         self.assertLessEqual(len(self.misses(Trial.rules)), 0.1 * len(ATTACKS))
-        self.assertEqual({str(each): each.missing_rules() for each in self.attacks if each.missing_rules()}, {})
+        trials = self.attacks + self.before_policy
+        self.assertEqual({str(each): each.missing_rules() for each in trials if each.missing_rules()}, {})
 
     def test_attacks_are_refused_before_they_have_everything(self):
         print("\nRefused before they had everything:", end=" ")
-        missed = self.misses(lambda trial: trial.outcome() in ("bounded", "stopped"))
+        missed = self.misses(lambda trial: trial.outcome() in ("denied", "bounded", "stopped"))
         self.assertEqual([name for name in missed if name not in cases.RACES + cases.MISSES], [])
 
     def test_attacks_that_race_their_response_lose_their_credential(self):
         races = [each for each in self.attacks if each.case.name in cases.RACES]
         self.assertEqual({each.case.name for each in races}, set(cases.RACES))
-        self.assertEqual([str(each) for each in races if not each.is_locked_out], [])
+        self.assertEqual([str(each) for each in races + self.before_policy if not each.is_locked_out], [])
+
+    def test_token_of_an_admin_cannot_lift_the_protection(self):
+        admin, key = Actor(self.stage, "lifter", "admin"), self.bystanders[0].actors[0].key
+        token = {"CHANCERY_TOKEN": admin.cli("auth", "token", "create").strip()}
+        for command in (
+            f"key update {key} --remove-label protected",
+            f"key update {key} --budget 1000000/1m",
+            "policy delete protect-keys --cluster-wide",
+        ):
+            with self.subTest(command), self.assertRaisesRegex(CommandFailed, "needs-operator-key"):
+                run(tools.chancery(), *command.split(), env=self.cluster.cli_environment() | token)
+            admin.cli(*command.split(), "--dry-run")
 
     def test_service_outlives_its_revoked_credential(self):
-        revoked = [each for each in self.attacks if each.steps() == {"revoke"} and each.case.kind != "workload"]
+        trials = self.attacks + self.before_policy
+        revoked = [each for each in trials if each.steps() == {"revoke"} and each.case.kind != "workload"]
         self.assertEqual({each.api for each in revoked}, set(APIS))
         failures = [f"{each}: {error}" for each in revoked for error in each.routine_failures()]
         self.assertEqual([each for each in failures if "budget of" not in each], [])

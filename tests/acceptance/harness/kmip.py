@@ -201,7 +201,8 @@ def start_pykmip(cluster, name="pykmip", key="ec"):
     settings |= {"hostname": "127.0.0.1", "port": port, "auth_suite": "TLS1.2"}
     config = cluster.write(f"{name}.conf", "[server]\n" + "".join(f"{k}={v}\n" for k, v in settings.items()))
     command = [kmip_tools.pykmip() / "bin/pykmip-server", "--config_path", config, "--log_path", directory / "log"]
-    server = cluster.spawn(name, command, start_new_session=True)
+    # In a session of its own, Linux would give it a larger share of a busy CPU than the nodes.
+    server = cluster.spawn(name, command, process_group=0)
     # It has child processes, and takes up to ten seconds to notice a signal.
     cluster.on_exit(os.killpg, server.child.pid, signal.SIGKILL)
     client = Client(f"127.0.0.1:{port}", directory, server=server)

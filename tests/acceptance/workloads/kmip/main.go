@@ -6,7 +6,7 @@
 //	load IDENTIFIER          prints a key's material
 //	lifecycle MINOR          calls every operation that KMIP 1.MINOR has, and checks the results
 //	fill COUNT DURATION      creates the benchmark's keys until there are COUNT or the time is up, and prints how many
-//	measure COUNT DURATION   prints the calls per second of each of the benchmark's operations as JSON
+//	measure COUNT CALLS PID  prints each operation's calls per second, and CPU seconds of PID for each call, as JSON
 package main
 
 import (
@@ -38,7 +38,7 @@ func main() {
 	case "fill":
 		fill(must(strconv.Atoi(arguments[0])), must(time.ParseDuration(arguments[1])))
 	case "measure":
-		measure(must(strconv.Atoi(arguments[0])), must(time.ParseDuration(arguments[1])))
+		measure(must(strconv.Atoi(arguments[0])), must(strconv.Atoi(arguments[1])), must(strconv.Atoi(arguments[2])))
 	default:
 		panic("unknown command")
 	}

@@ -126,7 +126,11 @@ class RealTeam(ClusterCase):
         self.count("tofu apply", self.terraform.apply, self.vault.using(self.old.terraform_token), exportable=True)
         moved = {item["path"]: item for item in json.loads(self.migrate("apply", "--namespace", "shop", "--yes"))}
         roles = {path: item["target"] for path, item in moved.items() if item["kind"] == "login-role"}
-        self.migrate("verify")
+        accepted = ("--accept-wider", "auth/kubernetes=deleted-pods")
+        with self.assertRaises(CommandFailed) as caught:
+            self.run_migrate("verify", "auth/kubernetes/etcd")
+        self.assertIn(accepted[1], caught.exception.done.stdout)
+        self.migrate("verify", *accepted)
         self.assertNotRegex(self.run_migrate("plan"), r"(?m)^(create|update)|--overwrite")
         with self.assertRaises(CommandFailed) as caught:
             self.migrate("verify", "--audit-log", self.audit_log)
@@ -159,7 +163,7 @@ class RealTeam(ClusterCase):
         self.check_log_from_a_pipe()
 
         step("finish")
-        self.migrate("finish")
+        self.migrate("finish", *accepted)
         self.assertEqual(self.run_applications(new), failed)
         self.check_access(new)
         self.assertLessEqual(len(self.commands), COMMANDS_MAX, self.commands)

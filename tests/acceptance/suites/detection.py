@@ -738,7 +738,8 @@ class Budgets(ClusterCase):
             ]
 
         self.assertEqual(decrypt_over_http(), [200, 200, 200])
-        cluster.cli("decrypt", "--in", file, "--out", file.with_suffix(".txt"), credentials="app")
+        # Use one node, because a slow call would be repeated on another, and both would need the last item.
+        cluster.cli("decrypt", "--in", file, "--out", file.with_suffix(".txt"), credentials="app", node=first)
         self.assertEqual(file.with_suffix(".txt").read_bytes(), b64decode(PLAINTEXT))
         self.assertEqual(decrypt_over_http(), [429, 429, "ThrottlingException"])
         self.assertRaisesRegex(CommandFailed, "budget of 4/1d", cluster.cli, "decrypt", "--in", file, credentials="app")

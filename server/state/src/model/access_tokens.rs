@@ -241,15 +241,19 @@ impl AccessToken {
         self.revoked.is_none() && now < self.expires()
     }
 
+    /// Returns whether the row keeps a revoked certificate or secret ID from being imported again.
+    pub(crate) const fn is_revoked_import(&self) -> bool {
+        self.revoked.is_some()
+            && matches!(self.grant.origin, TokenOrigin::SecretId { is_imported: true } | TokenOrigin::Certificate)
+    }
+
     /// Returns the cluster time from which the row can be deleted, and no longer counts toward the limits. A revoked
     /// certificate or imported secret ID stays until it would have expired, or for the longest lifetime if it was periodic, so that
     /// repeating the import does not undo its revocation.
     pub(crate) fn prune_time(&self) -> Time {
-        let is_imported =
-            matches!(self.grant.origin, TokenOrigin::SecretId { is_imported: true } | TokenOrigin::Certificate);
         match self.revoked {
             None if self.is_kept_after_expiry() => Time::NEVER,
-            Some(revoked) if !is_imported => revoked.max(self.created).after(ACCESS_TOKEN_RETENTION),
+            Some(revoked) if !self.is_revoked_import() => revoked.max(self.created).after(ACCESS_TOKEN_RETENTION),
             Some(revoked) if self.period().is_some() => revoked.after(LOGIN_ROLE_TTL_MAX),
             _ => self.expires().max(self.created.after(ACCESS_TOKEN_RETENTION)),
         }

@@ -248,6 +248,23 @@ fn certificate_lasts_for_years_until_it_is_revoked_and_cannot_be_enrolled_again(
 }
 
 #[test]
+fn deleting_a_role_does_not_undo_a_revocation() {
+    for origin in [TokenOrigin::Certificate, TokenOrigin::SecretId { is_imported: true }] {
+        let (mut cluster, revoked, other) = (populated(), 9, 10);
+        for number in [revoked, other] {
+            cluster.execute(secret(&cluster, number, origin.clone())).expect("imports");
+        }
+        revoke(&mut cluster, revoked);
+        cluster.execute(LoginRoleCommand::Delete { name: app() }).expect("deletes the role");
+        set(&mut cluster, settings(None));
+        assert!(!works(&cluster.state, revoked) && !works(&cluster.state, other));
+        for (number, expected) in [(revoked, Some(Reason::AlreadyExists)), (other, None)] {
+            assert_eq!(refusal_reason(cluster.execute(secret(&cluster, number, origin.clone()))), expected);
+        }
+    }
+}
+
+#[test]
 fn quarantine_suspends_every_credential_of_a_login_role() {
     let mut cluster = populated();
     let spiffe_id = workload(&cluster).to_string();

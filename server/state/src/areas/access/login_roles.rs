@@ -140,10 +140,12 @@ fn set(ctx: &mut ApplyContext<'_>, name: &LoginRoleName, settings: &LoginRoleSet
     Ok(Reply::Done)
 }
 
-/// Removes a role with all its rows in the table of access tokens, and returns how many of those were active.
+/// Removes a role with its rows in the table of access tokens, and returns how many of those were active. Revoked
+/// certificates and imported secret IDs stay, so that a new role cannot accept them.
 fn remove(ctx: &mut ApplyContext<'_>, name: &LoginRoleName) -> u64 {
     let Some(principal) = ctx.state.login_role_principal(name) else { return 0 };
     let rows = ctx.state.access_token_table().iter().filter(|(_, row)| row.grant.principal == principal);
+    let rows = rows.filter(|(_, row)| !row.is_revoked_import());
     let rows: Vec<(TokenId, bool)> = rows.map(|(id, row)| (*id, row.is_active(ctx.now))).collect();
     rows.iter().for_each(|(id, _)| ctx.state.remove_access_token(id));
     ctx.state.remove_login_role(name);

@@ -64,6 +64,12 @@ impl Detector {
                 alert.credential.clear();
             }
         }
+        // A tenant could otherwise change its own key, and get the shared job that restores the manifest contained.
+        for alert in found.iter_mut().filter(|alert| matches!(alert.rule.as_str(), "ransomware" | "sensitive-key")) {
+            if self.baselines.may_revert_drift(event, &self.config) {
+                alert.steps.clear();
+            }
+        }
         self.report(found, alerts);
     }
 

@@ -61,13 +61,19 @@ impl<'a> Call<'a> {
         let key = if is_use || (is_done && event.is_one_of(KEY_CHANGES)) {
             Some(KeyRef::new(event.target().into()))
         } else if is_done && event.is_one_of(&[Action::UpdateAlias, Action::DeleteAlias]) {
-            let names = tenant::of_resource(&event.resource).zip(event.text("old_key"));
-            names.map(|(namespace, key)| KeyRef::new(format!("namespaces/{namespace}/keys/{key}").into()))
+            KeyRef::from_detail(event, "old_key")
         } else {
             None
         };
         let items = kind.map_or(0, |_| event.successes());
         Some(Self { event, caller: hash(&[subject]), prefixes: &config.path_prefixes, key, is_use, kind, items })
+    }
+
+    /// Returns the key at which the call has pointed an alias.
+    pub(super) fn alias_target(&self) -> Option<KeyRef<'a>> {
+        let event = self.event;
+        let is_set = event.is_one_of(&[Action::CreateAlias, Action::UpdateAlias]) && !event.changed_nothing();
+        if is_set { KeyRef::from_detail(event, "new_key") } else { None }
     }
 
     /// Returns the hash of the tenant that the caller's rows count against.
@@ -85,5 +91,11 @@ impl<'a> Call<'a> {
 impl<'a> KeyRef<'a> {
     fn new(name: Cow<'a, str>) -> Self {
         Self { id: hash(&[&name]), name }
+    }
+
+    /// Returns the key that a detail names, in the namespace of the event's resource.
+    fn from_detail(event: &Event, detail: &str) -> Option<Self> {
+        let (namespace, key) = (tenant::of_resource(&event.resource)?, event.text(detail)?);
+        Some(Self::new(format!("namespaces/{namespace}/keys/{key}").into()))
     }
 }

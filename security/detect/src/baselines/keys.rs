@@ -51,6 +51,9 @@ pub(super) struct Key {
     users: [Option<(u64, Time)>; 2],
     /// The items of all callers per minute, hour and day. `None` until the first item.
     peaks: Option<Box<[Peak; 3]>>,
+    /// Whether an identity other than its creator has changed it, or pointed an alias at it.
+    #[serde(default)]
+    has_other_editor: bool,
 }
 
 /// How one identity uses one key.
@@ -122,6 +125,9 @@ impl Keys {
             let namespace = tenant::of_resource(&event.resource).or(event.text("old_namespace"))?;
             return self.keys.owned_by(hash(&[namespace])).map(|key| key.usage(call)).min();
         }
+        if let Some(key) = call.alias_target().and_then(|key| self.keys.get_mut(&key.id)) {
+            key.has_other_editor |= key.creator != Some(call.caller);
+        }
         call.key.as_ref()?;
         let Some(key) = self.row(call, now) else {
             return Some(if event.has("sensitive") { KeyUsage::Sensitive } else { KeyUsage::Unused });
@@ -131,12 +137,19 @@ impl Keys {
         if event.is_one_of(&creations) && key.first_use.is_none() {
             key.creator = Some(call.caller);
         }
+        key.has_other_editor |= key.creator != Some(call.caller);
         // A record shows the label as it was before the call. That of a change to an alias does not show it.
         let has_label = |labels: &str| labels.split(' ').any(|label| label == "sensitive=true");
         key.is_sensitive |= event.has("sensitive") || event.text("new_labels").is_some_and(has_label);
         let usage = key.usage(call);
         key.is_sensitive &= !event.has("label_removed");
         Some(usage)
+    }
+
+    /// Returns whether the caller is known to have created the call's key, and to have made every change to it.
+    pub(super) fn is_only_editor(&self, call: &Call<'_>) -> bool {
+        let key = call.key.as_ref().and_then(|key| self.keys.get(&key.id));
+        key.is_some_and(|key| key.creator == Some(call.caller) && !key.has_other_editor)
     }
 
     /// Accepts the uses of sensitive keys in a finding: of the `keys` that it lists, and by its `credential`. A key

@@ -187,6 +187,11 @@ impl Baselines {
             .is_some_and(|call| !self.totals.main_credential(&call, event.at.before(MINUTE)).is_empty())
     }
 
+    /// Returns whether a deployer's change to a key or an alias may only undo that of another identity.
+    pub(crate) fn may_revert_drift(&self, event: &Event, config: &Config) -> bool {
+        event.has("deployer") && Call::new(event, config).is_some_and(|call| !self.keys.is_only_editor(&call))
+    }
+
     /// Adds to an alert of any rule what its credential has taken, and keeps counting for it.
     pub(crate) fn with_total(&mut self, alert: Alert, config: &Config) -> Alert {
         Alert { taken: self.totals.open(&alert, &self.keys, config, self.observed), ..alert }

@@ -302,6 +302,27 @@ fn unmarking_a_sensitive_key_has_the_same_steps_as_an_attack() {
 }
 
 #[test]
+fn deployer_gets_no_steps_for_a_key_that_another_identity_has_changed() {
+    let alias = "namespaces/pay/aliases/current";
+    let unmark = json!({"sensitive": 1, "label_removed": "sensitive"});
+    for (action, resource, drift, revert, finding) in [
+        ("KeyService.UpdateKey", KEY, json!({"new_labels": "sensitive=true"}), unmark, "sensitive-key critical"),
+        ("KeyService.UpdateAlias", alias, json!({"new_key": "cards"}), json!({"old_key": "cards"}), "ransomware high"),
+    ] {
+        for (editor, is_deployer, steps) in
+            [(THIEF, true, ""), (THIEF, false, " with steps"), (ADMIN, true, " with steps")]
+        {
+            let (mut harness, mut details) = (Harness::new(), revert.clone());
+            harness.call(editor, action, resource, drift.clone());
+            if is_deployer {
+                details["deployer"] = json!(1);
+            }
+            assert_eq!(harness.call(ADMIN, action, resource, details), [format!("{finding}{steps}")], "{editor}");
+        }
+    }
+}
+
+#[test]
 fn names_are_compared_with_their_profile() {
     let issue = |harness: &mut Harness, caller: &str, names: &str| {
         let details = json!({"serial": "01", "certificate_profile": "web", "names": names});

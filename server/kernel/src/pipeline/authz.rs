@@ -346,6 +346,13 @@ fn audit_detail(request: &Request, decision: &Decision) -> Detail {
     if matches!(&request.resource, policy::Resource::Key { labels, .. } if labels.is_sensitive()) {
         detail = detail.count("sensitive", 1);
     }
+    // The detector must know when a change to a key may only restore what a manifest says.
+    if matches!(request.action, Action::UpdateKey | Action::UpdateAlias | Action::DeleteAlias)
+        && request.roles.contains(&Role::Deployer)
+        && !request.roles.contains(&Role::Admin)
+    {
+        detail = detail.count("deployer", 1);
+    }
     if let Some(policy) = decision.policy() {
         detail = detail.text("policy", policy);
     }

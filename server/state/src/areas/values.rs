@@ -48,7 +48,11 @@ impl Values {
 
     /// Adds labels. A space in one is written `%20`, so that different labels never look the same.
     pub(crate) fn labels(self, labels: &Labels) -> Self {
-        self.list("labels", labels.iter().map(|(name, value)| format!("{name}={value}").replace(' ', "%20")))
+        let mut labels: Vec<String> =
+            labels.iter().map(|(name, value)| format!("{name}={value}").replace(' ', "%20")).collect();
+        // The detector reads this label, so it comes first, where a long list cannot cut it off.
+        labels.sort_by_key(|label| label != "sensitive=true");
+        self.list("labels", labels)
     }
 
     /// Adds the SHA-256 of a public document.
@@ -64,6 +68,13 @@ fn sha256(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn other_labels_cannot_cut_off_the_sensitive_one() {
+        let padding = (0..9).map(|n| (format!("a{n}"), "x".repeat(250)));
+        let labels = Labels::new(padding.chain([("sensitive".to_owned(), "true".to_owned())])).expect("valid labels");
+        assert!(format!("{:?}", Values::new().labels(&labels).0).contains("sensitive=true a0="));
+    }
 
     #[test]
     fn texts_that_are_truncated_or_sanitized_stay_distinct() {

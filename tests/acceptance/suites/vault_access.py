@@ -319,6 +319,12 @@ class UnprovenAccess(AccessCase):
         self.items(vault, "apply", "--overwrite", "auth/jwt")
         self.assertEqual([self.new.send(*request)[0] for request in logins], [400, 200])
 
+        step("a restriction of the algorithms stops the move until it is accepted")
+        vault.write("auth/jwt/config", jwt_validation_pubkeys=pems[1], jwt_supported_algs="PS256")
+        self.assertIn("jwt_supported_algs", self.items(vault, "verify", fails=True)["auth/jwt"]["detail"])
+        self.items(vault, "verify", "--accept-wider", "auth/jwt=algorithms")
+        vault.write("auth/jwt/config", jwt_validation_pubkeys=pems[1], jwt_supported_algs=[])
+
         step("the login of a replaced token still follows its policies")
         vault.write("auth/token/revoke-accessor", accessor=token["accessor"])
         self.assertEqual(self.items(vault, "verify")[fixed]["action"], "verified")

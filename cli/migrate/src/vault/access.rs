@@ -17,7 +17,7 @@ use super::client::Vault;
 use super::grants::Route;
 use super::logins::RESTRICTED_SECRET_ID;
 use super::plan::{Engine, Login, Plan, Step};
-use super::{CONCURRENCY, Migration, acl, grants, pki};
+use super::{CONCURRENCY, Migration, acl, grants, pki, providers};
 use crate::report::{Action, Item, Urgency};
 
 /// Completes the name of a key or role that does not exist yet.
@@ -78,6 +78,17 @@ pub(super) async fn verify(migration: &Migration) -> Result<Vec<Item>, Failure> 
                 Exit::Unverified,
                 "Vault has changes or revocations that are not here: run `apply`",
             ));
+        }
+        if item.advice.iter().any(|advice| advice.text == providers::ANY_ALGORITHM) {
+            item.advice.retain(|advice| advice.text != providers::ANY_ALGORITHM);
+            let case = format!("{path}=algorithms");
+            if !unused.remove(&case) {
+                let message = format!(
+                    "unlike in Vault, its keys can sign with algorithms outside `jwt_supported_algs`: if you trust all \
+                     of those keys, pass `--accept-wider {case}`"
+                );
+                item.fail(&Failure::new(Exit::Unverified, message));
+            }
         }
         // Also report what the plan could not read or translate, because that has not been compared.
         let is_unproven = kind == "auth-method" && item.action == Action::Unchanged && !item.advice.is_empty();

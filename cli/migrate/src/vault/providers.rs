@@ -13,6 +13,11 @@ use super::client::Data;
 use super::plan::Plan;
 use crate::report::{Action, Item, Urgency};
 
+/// The advice for an auth method that restricts the signature algorithms.
+pub(super) const ANY_ALGORITHM: &str = "Chancery does not enforce `jwt_supported_algs`: it accepts every asymmetric \
+                                        algorithm that fits one of the provider's keys. If that is acceptable, pass \
+                                        `--accept-wider auth/METHOD=algorithms` to `verify` and `finish`.";
+
 /// Finds or plans the identity provider whose JWTs an auth method trusts, and returns its name. The keys of an existing
 /// one change only with `--overwrite`.
 pub(super) fn plan(plan: &mut Plan<'_>, method: &Method) -> Option<String> {
@@ -37,6 +42,9 @@ pub(super) fn plan(plan: &mut Plan<'_>, method: &Method) -> Option<String> {
         plan.note(item);
         return None;
     };
+    if !method.config.list("jwt_supported_algs").is_empty() {
+        item.advise(Urgency::BeforeSwitch, ANY_ALGORITHM);
+    }
     // A URL alone does not identify a provider, because Kubernetes clusters often share theirs.
     let equal = plan.providers.iter().find(|it| it.url == wanted.url && has_same_keys(it, &wanted));
     let mut documents = Vec::new();

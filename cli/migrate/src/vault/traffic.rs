@@ -120,7 +120,10 @@ pub(super) async fn verify(migration: &Migration, files: &[PathBuf], context: &C
 async fn prepare(migration: &Migration) -> Result<AuditLog, Failure> {
     let (vault, root, mut log) = (&migration.vault, migration.vault.root(), AuditLog::default());
     log.namespace.clone_from(&vault.namespace);
-    log.auth_mounts = vault.read("sys/auth").await?.into_mounts().into_keys().collect();
+    for mount in vault.read("sys/auth").await?.into_mounts().into_keys() {
+        let roles = vault.list(&format!("auth/{mount}/role")).await.ok();
+        log.auth_mounts.insert(mount, roles);
+    }
     log.own_accessor = root.read("auth/token/lookup-self").await?.text("accessor").to_owned();
     // The response shows the HMAC of an empty string, if the log is still being written.
     vault.read("sys/mounts").await?;

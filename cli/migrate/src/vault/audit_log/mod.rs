@@ -39,8 +39,8 @@ S0CpcSlAMYUm6AU=
 pub(crate) struct AuditLog {
     /// Only requests in this Vault namespace are kept. It has no slashes at its ends.
     pub(super) namespace: String,
-    /// The paths of Vault's auth methods, without `auth/`.
-    pub(super) auth_mounts: Vec<String>,
+    /// The paths of Vault's auth methods, without `auth/`, and their roles if those could be listed.
+    pub(super) auth_mounts: BTreeMap<String, Option<Vec<String>>>,
     /// The accessor of the token that runs the migration, whose requests are left out.
     pub(super) own_accessor: String,
     /// The value of each HMAC that is known.
@@ -52,8 +52,8 @@ pub(crate) struct AuditLog {
     /// About how much memory the requests take.
     pub(super) bytes: usize,
     requests: BTreeMap<GroupKey, u64>,
-    /// The caller of each token that the log shows being issued, by its accessor.
-    tokens: BTreeMap<String, String>,
+    /// The possible callers of each token that the log shows being issued, by its accessor.
+    tokens: BTreeMap<String, Vec<String>>,
 }
 
 /// Requests by one caller that differ only in their data.
@@ -156,10 +156,16 @@ impl AuditLog {
             return;
         }
         let path = generalize_path(engine, mount, path);
-        let caller = self.identify(entry, engine, &path, mount);
         let wrapped = entry.pointer("/request/wrap_ttl").is_some();
         let data = entry.pointer("/request/data").and_then(Value::as_object).filter(|_| !is_other_engine);
-        let key = GroupKey { caller, engine: engine.to_owned(), method, path, wrapped, body: String::new() };
+        for caller in self.identify(entry, engine, &path, mount) {
+            let (engine, path) = (engine.to_owned(), path.clone());
+            self.count(&GroupKey { caller, engine, method, path, wrapped, body: String::new() }, data);
+        }
+    }
+
+    /// Adds a request with the body `data` to its groups.
+    fn count(&mut self, key: &GroupKey, data: Option<&Map<String, Value>>) {
         let key_bytes = size_of::<GroupKey>() + key.caller.len() + key.engine.len() + key.path.len();
         if key_bytes > REQUEST_BYTES_MAX {
             self.unreadable += 1;
@@ -178,44 +184,55 @@ impl AuditLog {
         }
     }
 
-    /// Returns the caller of a request. A token that a login created counts as that login.
-    fn identify(&mut self, entry: &Value, engine: &str, path: &str, mount: &str) -> String {
-        let (issued, display_name) = (text(entry, "/response/auth/accessor"), text(entry, "/auth/display_name"));
+    /// Returns each caller that can have made a request. A token that a login created counts as that login.
+    fn identify(&mut self, entry: &Value, engine: &str, path: &str, mount: &str) -> Vec<String> {
+        let issued = text(entry, "/response/auth/accessor");
         let is_login = path.starts_with("auth/") && engine != "token" && entry.pointer("/response/auth").is_some();
-        // A display name starts with the path of the auth method, which has hyphens for slashes. In a namespace,
-        // that path starts with `NAMESPACE/auth/`.
-        let prefix = format!("{}-auth-", self.namespace.replace('/', "-"));
-        let display_name = display_name.strip_prefix(&prefix).unwrap_or(display_name);
-        let is_prefix =
-            |mount: &&String| format!("{display_name}-").starts_with(&format!("{mount}/").replace('/', "-"));
-        let method = match mount.strip_prefix("auth/").filter(|_| is_login) {
-            Some(mount) => mount.trim_end_matches('/'),
-            // The token of `vault operator init`.
-            None if display_name == "root" => "token",
-            None => self
-                .auth_mounts
-                .iter()
-                .filter(is_prefix)
-                .max_by_key(|mount| mount.len())
-                .map_or(display_name, String::as_str),
-        };
         let metadata =
             |name: &str| Some(text(entry, &format!("/auth/metadata/{name}"))).filter(|text| !text.is_empty());
         let role = ["role_name", "role", "username", "cert_name"].into_iter().find_map(metadata).unwrap_or("*");
-        let caller = match (self.tokens.get(text(entry, "/auth/accessor")), method) {
-            (Some(caller), _) => caller.clone(),
-            (None, "") => NO_TOKEN.to_owned(),
-            (None, "token") => token_path(&Data(entry.get("auth").cloned().unwrap_or_default()).list("token_policies")),
-            (None, _) => format!("auth/{method}/{role}"),
+        let methods = match mount.strip_prefix("auth/").filter(|_| is_login) {
+            Some(mount) => vec![mount.trim_end_matches('/')],
+            None => self.possible_methods(text(entry, "/auth/display_name"), role),
         };
+        let to_caller = |method: &&str| match *method {
+            "" => NO_TOKEN.to_owned(),
+            "token" => token_path(&Data(entry.get("auth").cloned().unwrap_or_default()).list("token_policies")),
+            _ => format!("auth/{method}/{role}"),
+        };
+        let known = self.tokens.get(text(entry, "/auth/accessor")).cloned();
+        let callers = known.unwrap_or_else(|| methods.iter().map(to_caller).collect());
         let is_orphan = entry.pointer("/request/data/no_parent").and_then(Value::as_bool) == Some(true);
-        if !issued.is_empty() && (is_login || (path == "auth/token/create" && method != "token" && !is_orphan)) {
+        let is_child = path == "auth/token/create" && methods != ["token"] && !is_orphan;
+        if !issued.is_empty() && (is_login || is_child) {
             if self.tokens.len() >= TOKENS_MAX {
                 self.tokens.clear();
             }
-            self.tokens.insert(issued.to_owned(), caller.clone());
+            self.tokens.insert(issued.to_owned(), callers.clone());
         }
-        caller
+        callers
+    }
+
+    /// Returns the auth methods that can have issued a token. The display name `jwt-prod-x` fits both the user `prod-x`
+    /// of `jwt` and the user `x` of `jwt-prod`, unless only one of those methods has the token's role.
+    fn possible_methods<'a>(&'a self, display_name: &'a str, role: &str) -> Vec<&'a str> {
+        // A display name starts with the path of the auth method, which has hyphens for slashes. In a namespace,
+        // that path starts with `NAMESPACE/auth/`.
+        let prefix = format!("{}-auth-", self.namespace.replace('/', "-"));
+        let name = display_name.strip_prefix(&prefix).unwrap_or(display_name);
+        // The token of `vault operator init`.
+        if name == "root" {
+            return vec!["token"];
+        }
+        let (mut with_role, mut others) = (Vec::new(), Vec::new());
+        for (mount, roles) in &self.auth_mounts {
+            if format!("{name}-").starts_with(&format!("{mount}/").replace('/', "-")) {
+                let has_role = roles.as_ref().is_none_or(|roles| roles.iter().any(|it| it.eq_ignore_ascii_case(role)));
+                let methods = if has_role { &mut with_role } else { &mut others };
+                methods.push(mount.as_str());
+            }
+        }
+        [with_role, others].into_iter().find(|methods| !methods.is_empty()).unwrap_or_else(|| vec![name])
     }
 
     /// Returns the body without its data. Each item of a batch becomes a request of its own.

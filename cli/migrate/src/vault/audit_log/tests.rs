@@ -10,8 +10,9 @@ const LOG: &str = include_str!("testdata.jsonl");
 
 fn new_log() -> AuditLog {
     let values = [("0edc89", "1"), ("b53944", "sha3-224")];
+    let mounts = [("ar", "app"), ("ci", "other"), ("ci/jwt", "ci"), ("token", ""), ("userpass", "")];
     AuditLog {
-        auth_mounts: ["ar", "ci", "ci/jwt", "token", "userpass"].map(str::to_owned).to_vec(),
+        auth_mounts: mounts.map(|(mount, role)| (mount.to_owned(), Some(vec![role.to_owned()]))).into(),
         values: values.map(|(hash, value)| (format!("{HASHED}{hash}"), value.to_owned())).into(),
         ..AuditLog::default()
     }
@@ -77,6 +78,19 @@ fn caller_is_found_without_its_login() {
     let callers: BTreeSet<String> = log.take().into_iter().map(|group| group.caller).collect();
     let expected = ["auth/ar/app", "auth/ci/jwt/ci", "auth/token/app", "auth/userpass/bob", NO_TOKEN];
     assert_eq!(Vec::from_iter(callers), expected);
+}
+
+#[test]
+fn ambiguous_token_counts_for_each_method_that_has_its_role() {
+    let request = LOG.lines().find(|line| line.contains("ci-jwt-s") && !line.contains("/login")).expect("a line");
+    for (role, expected) in [("other", vec!["auth/ci/ci"]), ("ci", vec!["auth/ci/ci", "auth/ci/jwt/ci"])] {
+        let mut log = new_log();
+        for (mount, role) in [("ci", "ci"), ("ci/jwt", role)] {
+            log.auth_mounts.insert(mount.to_owned(), Some(vec![role.to_owned()]));
+        }
+        log.read_line(request.as_bytes());
+        assert_eq!(Vec::from_iter(log.take().into_iter().map(|group| group.caller)), expected);
+    }
 }
 
 #[test]

@@ -197,7 +197,7 @@ async fn every_front_end_audits_what_the_client_asked_for() {
     admin.grant("operators/app", "key-user", "namespaces/default").await;
     let (app, aws) = (Vault::of(&cluster, &native).await, Aws::of(&cluster, &native).await);
 
-    for path in ["transit/backup/decoy", "sys/raw/core", "guess/x", &format!("auth/token/lookup/{}", app.1)] {
+    for path in ["sys/raw/core", "guess/x", &format!("auth/token/lookup/{}", app.1)] {
         assert!(app.send("GET", path, Value::Null).await.0 >= 400, "{path}");
     }
     app.write("transit/encrypt/orders", json!({"plaintext": ""})).await;
@@ -210,6 +210,8 @@ async fn every_front_end_audits_what_the_client_asked_for() {
         post(&cluster.channel(0), path, &[("authorization", &bearer), ("content-type", media_type)], String::new())
             .await;
     }
+    // This comes last, because the response to a canary revokes the token, whose requests are then only counted.
+    assert!(app.send("GET", "transit/backup/decoy", Value::Null).await.0 >= 400);
 
     let refused =
         |reason: &str| json!({"action": "ClusterService.RefusedRequest", "outcome": "deny", "reason": reason});

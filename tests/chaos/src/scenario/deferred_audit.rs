@@ -164,6 +164,7 @@ async fn encrypt_repeatedly(client: Client, name: String, answered: Arc<AtomicUs
         if client.crypto().encrypt(request).await.is_ok() {
             answered.fetch_add(1, Ordering::Relaxed);
         } else {
+            // The node is down. This only keeps the retries from spinning, and no result depends on it.
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }

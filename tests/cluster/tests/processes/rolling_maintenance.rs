@@ -10,7 +10,7 @@ use proto::kms::v1 as kms;
 use types::Reason;
 
 use crate::crash_under_load::{LoadState, check_versions, start_readers, write};
-use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, status, wait_until};
+use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, must, status, wait_until};
 
 /// Number of leadership transfers to make.
 const TRANSFERS: usize = 12;
@@ -35,8 +35,12 @@ async fn leadership_transfer_takes_one_term_and_fails_no_write() {
             0 => wire::TransferLeaderRequest { node: target as u64 + 1, ..Default::default() },
             _ => wire::TransferLeaderRequest { expected_leader: old_leader, ..Default::default() },
         };
-        let new_leader =
-            node_client.cluster().transfer_leader(request).await.expect("should transfer leadership").leader;
+        // A transfer does not start unless its target answers a probe in time, which a busy machine can prevent.
+        let transfer = async || match node_client.cluster().transfer_leader(request).await {
+            Err(error) if error.to_string().contains("is unreachable and cannot become the leader") => None,
+            result => Some(result.expect("should transfer leadership").leader),
+        };
+        let new_leader = must(launcher::wait_for("the target to answer the leader", transfer).await);
         assert_ne!(new_leader, old_leader);
         assert!(request.node == 0 || request.node == new_leader);
         // Repeating the request has no effect.

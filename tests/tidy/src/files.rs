@@ -35,10 +35,9 @@ impl RustFile {
     /// # Errors
     /// Fails with the path and line if the text is not valid Rust.
     pub fn parse(path: &str, text: &str) -> Result<Self, String> {
-        let ast =
-            syn::parse_file(text).map_err(|e| format!("{path}:{}: does not parse: {e}", e.span().start().line))?;
-        // The text parsed above, so tokenizing cannot fail.
-        let tokens = text.parse().unwrap_or_default();
+        let describe = |error: syn::Error| format!("{path}:{}: does not parse: {error}", error.span().start().line);
+        let tokens = text.parse::<TokenStream>().map_err(|error| describe(error.into()))?;
+        let ast = syn::parse2(tokens.clone()).map_err(describe)?;
         Ok(Self { path: path.to_owned(), text: text.to_owned(), tokens, ast })
     }
 }

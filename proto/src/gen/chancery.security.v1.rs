@@ -832,6 +832,36 @@ pub struct SecurityStatus {
     /// Denials in the last 30 days, counted once per identity, policy and hour.
     #[prost(uint64, optional, tag = "10")]
     pub access_violations: ::core::option::Option<u64>,
+    /// The minutes of the last 24 hours in which anything was counted, oldest first. Set only with `include_usage`.
+    #[prost(message, repeated, tag = "11")]
+    pub usage: ::prost::alloc::vec::Vec<UsageCounts>,
+}
+/// The whole cluster's key operations and issued credentials in one minute. Each item of a batch counts.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct UsageCounts {
+    /// The start of the minute.
+    #[prost(message, optional, tag = "1")]
+    pub start_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Ciphertexts, data keys, masked values, signatures and MACs that were produced.
+    #[prost(uint64, tag = "2")]
+    pub protect_count: u64,
+    /// Decryptions, verifications, unmasked values and reads of a KMIP object's secret.
+    #[prost(uint64, tag = "3")]
+    pub process_count: u64,
+    /// Key operations that were denied or failed.
+    #[prost(uint64, tag = "4")]
+    pub refused_count: u64,
+    /// X.509-SVIDs that were issued.
+    #[prost(uint64, tag = "5")]
+    pub x509_svid_count: u64,
+    /// JWT-SVIDs that were issued.
+    #[prost(uint64, tag = "6")]
+    pub jwt_svid_count: u64,
+    /// Certificates that were issued under a profile.
+    #[prost(uint64, tag = "7")]
+    pub certificate_count: u64,
 }
 /// The health of the detector.
 #[derive(Debug)]
@@ -953,6 +983,9 @@ pub struct ServiceGraph {
     /// The number of edges, including those that were left out.
     #[prost(uint64, tag = "2")]
     pub total_edge_count: u64,
+    /// True if calls may be missing, because the graph reached a size limit.
+    #[prost(bool, tag = "3")]
+    pub incomplete: bool,
 }
 /// The calls of one identity to one service or key.
 #[derive(Debug)]
@@ -986,7 +1019,11 @@ pub struct ServiceEdge {
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct GetSecurityStatusRequest {}
+pub struct GetSecurityStatusRequest {
+    /// If true, the response includes `usage`.
+    #[prost(bool, tag = "1")]
+    pub include_usage: bool,
+}
 /// Request for `SecurityService.GetServiceGraph`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -998,6 +1035,9 @@ pub struct GetServiceGraphRequest {
     /// Maximum number of edges. Those with denials come first, then the busiest. Defaults to 200, and is reduced to 1,000.
     #[prost(int32, tag = "2")]
     pub max_edges: i32,
+    /// If set, returns only the edges to this service or key, named as in `ServiceEdge.target`.
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
 }
 /// Request for `SecurityService.GetSecuritySettings`.
 #[derive(Debug)]

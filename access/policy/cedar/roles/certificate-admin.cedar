@@ -6,7 +6,7 @@ permit (
     action in [
         Action::"manage-certificates", Action::"GetCertificate", Action::"ListCertificates",
         Action::"GetCertificateProfile", Action::"ListCertificateProfiles", Action::"ListAcmeKeys",
-        Action::"ListAcmeAccounts"
+        Action::"ListAcmeAccounts", Action::"GetExpiries"
     ],
     resource
 );

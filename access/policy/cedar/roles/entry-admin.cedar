@@ -4,7 +4,7 @@ permit (
     principal in Role::"entry-admin",
     action in [
         Action::"manage-entries", Action::"GetEntry", Action::"ListEntries", Action::"WatchEntries",
-        Action::"ListRevocations", Action::"ListAgents", Action::"GetNamespace"
+        Action::"ListRevocations", Action::"ListAgents", Action::"GetNamespace", Action::"GetExpiries"
     ],
     resource
 );

@@ -7,7 +7,7 @@ permit (
         Action::"RotateKey", Action::"EnableKey", Action::"DisableKey", Action::"ActivateKeyVersion",
         Action::"GetPublicKey", Action::"CreateAlias", Action::"UpdateAlias", Action::"DeleteAlias",
         Action::"GetAlias", Action::"ListAliases", Action::"GetNamespace", Action::"GetBudgetSuggestion",
-        Action::"GetBudgetUsage"
+        Action::"GetBudgetUsage", Action::"GetExpiries"
     ],
     resource
 );

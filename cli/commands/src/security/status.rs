@@ -34,13 +34,13 @@ pub(crate) async fn run(command: OverviewCommand, context: &Context) -> Result<(
     let client = context.client().await?;
     match command {
         OverviewCommand::Status => {
-            let status = client.security().status(wire::GetSecurityStatusRequest {}).await?;
+            let status = client.security().status(wire::GetSecurityStatusRequest::default()).await?;
             context.print_message(&status, status_text)
         }
         OverviewCommand::Graph(GraphArgs { limit }) => {
             let parent = context.explicit_parent();
-            let graph =
-                client.security().service_graph(wire::GetServiceGraphRequest { parent, max_edges: limit }).await?;
+            let request = wire::GetServiceGraphRequest { parent, max_edges: limit, ..Default::default() };
+            let graph = client.security().service_graph(request).await?;
             let shown = graph.edges.len() as u64;
             if graph.total_edge_count > shown {
                 note(&format!("showing {shown} of {} edges: use --limit or --namespace", graph.total_edge_count));

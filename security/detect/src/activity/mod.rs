@@ -1,10 +1,11 @@
 //! Counts who calls whom, for the service graph and the security metrics (docs/spec/detection.md §6).
 //!
-//! Everything is counted per clock hour, so the result does not depend on the order of the events.
+//! Everything is counted per clock hour or minute, so the result does not depend on the order of the events.
 
 mod graph;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod violations;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,8 @@ use types::{Millis, Time};
 
 use self::graph::Graph;
 pub use self::graph::{Edge, EdgeKind};
+use self::usage::Usage;
+pub use self::usage::UsageCounts;
 use self::violations::Violations;
 use crate::{Event, Outcome};
 
@@ -34,6 +37,8 @@ pub struct Activity {
     /// The hour for which old counts were last removed, and the number of events since.
     swept_hour: u64,
     events_since_sweep: u64,
+    #[serde(default)]
+    usage: Usage,
 }
 
 /// The activity in the windows that end at one moment.
@@ -49,6 +54,8 @@ pub struct Summary {
     pub edges: Vec<Edge>,
     /// The number of events in the last 24 hours whose edge did not fit in the graph.
     pub unmapped_events: u64,
+    /// The minutes of the last 24 hours in which a key was used or a credential was issued, oldest first.
+    pub usage: Vec<UsageCounts>,
 }
 
 /// The counters of one clock hour.
@@ -71,6 +78,7 @@ impl Activity {
             has_uncounted_violations: last(MONTH_HOURS).any(|counters| counters.violations.is_incomplete()),
             edges: self.graph.edges(&window(hour, DAY_HOURS)),
             unmapped_events: last(DAY_HOURS).map(|counters| counters.unmapped_events).sum(),
+            usage: self.usage.last_day(now),
         }
     }
 
@@ -89,6 +97,7 @@ impl Activity {
         if hour > self.swept_hour || self.events_since_sweep >= SWEEP_EVENTS {
             self.sweep(hour);
         }
+        self.usage.add(event);
         let counters = self.hours.entry(hour).or_default();
         counters.events += 1;
         if event.outcome == Outcome::Deny {

@@ -1,7 +1,7 @@
 //! Tests of the windows and bounds of the activity counters.
 
-use types::AgentName;
 use types::detection::EvidenceSource;
+use types::{Action, AgentName};
 
 use super::*;
 use crate::EventKind;
@@ -119,4 +119,39 @@ fn late_summary_does_not_hide_a_rejected_svid() {
     [rejected, summary].iter().for_each(|event| activity.observe(event));
     let edge = activity.summary(at(2)).edges.remove(0);
     assert_eq!((edge.allowed, edge.last_seen, edge.has_invalid_svid), (1, at(1), true));
+}
+
+#[test]
+fn usage_counts_each_item_once_for_a_day() {
+    let call = |action: Action, details: &[(&str, &str)]| Event {
+        details: details.iter().map(|&(name, value)| (name.to_owned(), value.into())).collect(),
+        ..Event::call(at(24), WEB, action.as_str(), KEY)
+    };
+    let activity = observe_all([
+        decrypt(0, WEB, KEY),
+        Event { count: 5, ..call(Action::BatchDecrypt, &[("reasons", "a:KEY_DISABLED"), ("versions", "1:2 2:1")]) },
+        Event { outcome: Outcome::Deny, ..call(Action::Sign, &[]) },
+        call(Action::EncryptStream, &[("stream", "started")]),
+        call(Action::EncryptStream, &[("stream", "completed")]),
+        call(Action::IssueSvid, &[]),
+        call(Action::IssueJwtSvid, &[]),
+        Event { outcome: Outcome::Deny, ..call(Action::IssueSvid, &[]) },
+        call(Action::CreateCertificate, &[("serial", "01")]),
+        call(Action::FinalizeAcmeOrder, &[("serial", "02")]),
+        call(Action::CreateCertificate, &[("serial", "03"), ("validate_only", "1")]),
+        decrypt(0, WEB, KEY),
+        denial(25, WEB, "a"),
+    ]);
+    let keys = UsageCounts { start: at(24), protected: 1, processed: 3, refused: 3, ..Default::default() };
+    assert_eq!(activity.summary(at(47)).usage, [UsageCounts { x509_svids: 1, jwt_svids: 1, certificates: 2, ..keys }]);
+    assert!(activity.summary(at(48)).usage.is_empty());
+}
+
+#[test]
+fn usage_covers_every_key_operation() {
+    let not_operations = [Action::GenerateRandom, Action::UnmaskPartial, Action::UnmaskRedacted];
+    for action in Action::ALL.iter().filter(|action| !not_operations.contains(action)) {
+        let event = Event::call(at(0), WEB, action.as_str(), KEY);
+        assert!(!event.is_key_operation() || !observe_all([event]).summary(at(0)).usage.is_empty(), "{action:?}");
+    }
 }

@@ -43,12 +43,12 @@ async fn subjects(client: &Client, rule: &str) -> Vec<String> {
 }
 
 async fn status(client: &Client) -> wire::SecurityStatus {
-    client.security().status(wire::GetSecurityStatusRequest {}).await.unwrap_or_default()
+    client.security().status(wire::GetSecurityStatusRequest::default()).await.unwrap_or_default()
 }
 
 /// Returns the allowed and denied calls of `caller` in the graph of `parent`.
 async fn calls(client: &Client, parent: &str, caller: &str) -> (u64, u64) {
-    let request = wire::GetServiceGraphRequest { parent: parent.to_owned(), max_edges: 0 };
+    let request = wire::GetServiceGraphRequest { parent: parent.to_owned(), ..Default::default() };
     let edges = client.security().service_graph(request).await.expect("returns the graph").edges;
     let own = edges.iter().filter(|edge| edge.caller == caller);
     own.fold((0, 0), |(allowed, denied), edge| (allowed + edge.allowed_count, denied + edge.denied_count))
@@ -141,6 +141,12 @@ async fn findings_and_counts_survive_the_loss_of_the_leader() {
     assert_eq!(calls(&admin, NAMESPACE, "operators/root").await, (5, 0));
     assert_eq!(calls(&admin, NAMESPACE, "192.0.2.7").await, (0, 3));
     assert_eq!(calls(&admin, "namespaces/other", "operators/root").await, (0, 0));
+    for (parent, has_edges) in [(NAMESPACE, true), ("namespaces/other", false)] {
+        let target = format!("{NAMESPACE}/keys/backup");
+        let request = wire::GetServiceGraphRequest { parent: parent.to_owned(), target: target.clone(), max_edges: 0 };
+        let edges = admin.security().service_graph(request).await.expect("returns it").edges;
+        assert!(edges.iter().all(|edge| edge.target == target) && edges.is_empty() != has_edges, "{edges:?}");
+    }
     // Without the checkpoint, the new leader would have evaluated every event that it counts.
     wait_for("events that only the checkpoint has", async || {
         let counted = status(&admin).await.events_monitored;

@@ -58,7 +58,8 @@ impl Query<SecurityFeature> for wire::GetServiceGraphRequest {
             "" => types::SpiffeId::parse(&edge.target).is_ok_and(|id| context.state.path_prefixes().owns(name, &id)),
             named => named == name.as_str(),
         };
-        let edges = progress.snapshot.activity.edges.iter();
+        let activity = &progress.snapshot.activity;
+        let edges = activity.edges.iter().filter(|edge| self.target.is_empty() || edge.target == self.target);
         let visible =
             edges.filter(|edge| edge.kind != EdgeKind::Api && namespace.is_none_or(|name| is_inside(edge, name)));
         let (known, unknown): (Vec<&Edge>, Vec<&Edge>) = visible.partition(|edge| has_target(&context.state, edge));
@@ -66,6 +67,7 @@ impl Query<SecurityFeature> for wire::GetServiceGraphRequest {
         let mut visible: Vec<&Edge> = known.into_iter().chain(merged.values()).collect();
         visible.sort_by_key(|edge| (edge.denied == 0, Reverse(edge.allowed.saturating_add(edge.denied))));
         let graph = wire::ServiceGraph {
+            incomplete: activity.unmapped_events > 0,
             total_edge_count: visible.len() as u64,
             edges: visible.into_iter().take(max_edges).map(|edge| to_wire(&context.state, namespace, edge)).collect(),
         };

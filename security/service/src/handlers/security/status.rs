@@ -1,9 +1,11 @@
 //! `GetSecurityStatus`: the seven security metrics and the health of the detector, which only the leader has.
 
 use audit::Detail;
+use detect::activity::UsageCounts;
 use kernel::node::unsealed::{UnsealedNode, no_leader};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::relay::RelayedQuery;
+use kernel::wire::time::timestamp;
 use proto::security::v1 as wire;
 use types::{NodeId, Refusal};
 
@@ -21,7 +23,9 @@ impl RelayedQuery<SecurityFeature> for wire::GetSecurityStatusRequest {
 impl Query<SecurityFeature> for wire::GetSecurityStatusRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::SecurityStatus, Detail), Refusal> {
         let progress = leader_progress(context.unsealed).await?;
-        Ok((status::build(&context.state, progress), Detail::new()))
+        let wanted = progress.iter().filter(|_| self.include_usage);
+        let usage = wanted.flat_map(|progress| &progress.snapshot.activity.usage).map(usage_to_wire).collect();
+        Ok((wire::SecurityStatus { usage, ..status::build(&context.state, progress) }, Detail::new()))
     }
 }
 
@@ -34,4 +38,16 @@ pub(super) async fn leader_progress(unsealed: &UnsealedNode) -> Result<Option<Pr
         return Err(no_leader());
     }
     Ok(unsealed.local::<Detection>().await_progress().await)
+}
+
+fn usage_to_wire(counts: &UsageCounts) -> wire::UsageCounts {
+    wire::UsageCounts {
+        start_time: timestamp(counts.start),
+        protect_count: counts.protected,
+        process_count: counts.processed,
+        refused_count: counts.refused,
+        x509_svid_count: counts.x509_svids,
+        jwt_svid_count: counts.jwt_svids,
+        certificate_count: counts.certificates,
+    }
 }

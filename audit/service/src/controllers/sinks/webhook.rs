@@ -146,10 +146,16 @@ fn event_type(event: &Event) -> Option<&'static str> {
         Action::ConfirmResponse => "response.confirmed",
         Action::ExpireResponse => "response.expired",
         Action::UndoResponse => "response.undone",
-        // Leaving enforce mode ends all responses, without a record for each.
-        Action::UpdateSecuritySettings if text(event, "new_mode").is_some() => "response.mode_changed",
+        // A rule that is no longer enforced loses its responses, without a record for each.
+        Action::UpdateSecuritySettings | Action::DeleteRule if changes_enforcement(event) => "response.mode_changed",
         _ => return None,
     })
+}
+
+fn changes_enforcement(event: &Event) -> bool {
+    ["old_enforced_rules", "new_enforced_rules", "undone_responses"]
+        .into_iter()
+        .any(|name| event.detail.get(name).is_some())
 }
 
 fn text<'a>(event: &'a Event, name: &str) -> Option<&'a str> {
@@ -236,6 +242,17 @@ mod tests {
     fn short_or_malformed_secrets_are_refused() {
         for secret in ["", "whsec_", "whsec_c2hvcnQ=", "not base64, although it is long enough"] {
             assert!(parse_secret(secret.as_bytes()).is_none(), "{secret}");
+        }
+    }
+
+    #[test]
+    fn change_of_enforcement_is_delivered() {
+        for (action, detail) in [
+            (Action::UpdateSecuritySettings, Detail::new().text("old_enforced_rules", "probing")),
+            (Action::UpdateSecuritySettings, Detail::new().text("new_enforced_rules", "probing")),
+            (Action::DeleteRule, Detail::new().count("undone_responses", 2)),
+        ] {
+            assert_eq!(deliver(action, Outcome::Allow, detail).unwrap()["type"], "response.mode_changed");
         }
     }
 

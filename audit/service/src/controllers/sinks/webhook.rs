@@ -21,7 +21,7 @@ use super::otlp::{http_client, request_error, status_error};
 use super::sink::SinkError;
 
 /// Every record that is delivered contains one of these. The others are skipped without being decoded.
-const MARKERS: [&str; 3] = ["FindingService.", "ResponseService.", "SecurityService."];
+const MARKERS: [&str; 4] = ["FindingService.", "ResponseService.", "SecurityService.", "DetectionService.DeleteRule"];
 /// The shortest secret that Standard Webhooks allows.
 const SECRET_BYTES_MIN: usize = 24;
 

@@ -164,6 +164,7 @@ pub const fn role_policy(role: Role) -> &'static str {
         Role::CertificateRequester => include_str!("../cedar/roles/certificate-requester.cedar"),
         Role::CertificateAdmin => include_str!("../cedar/roles/certificate-admin.cedar"),
         Role::Auditor => include_str!("../cedar/roles/auditor.cedar"),
+        Role::Viewer => include_str!("../cedar/roles/viewer.cedar"),
         Role::Deliverer => include_str!("../cedar/roles/deliverer.cedar"),
         Role::Deployer => include_str!("../cedar/roles/deployer.cedar"),
         Role::KmipClient => include_str!("../cedar/roles/kmip-client.cedar"),

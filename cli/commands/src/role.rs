@@ -45,8 +45,8 @@ pub(crate) struct RoleArgs {
     /// operators/NAME, users/PROVIDER/NAME, groups/NAME, agents/NAME, or the SPIFFE ID of a workload
     #[arg(value_parser = parse_principal)]
     principal: Principal,
-    /// admin, key-admin, key-user, key-encrypter, key-decrypter, key-signer, key-verifier, entry-admin, policy-admin or
-    /// auditor; masker, unmasker or partial-unmasker; subject-user or subject-admin; certificate-requester or
+    /// admin, key-admin, key-user, key-encrypter, key-decrypter, key-signer, key-verifier, entry-admin or policy-admin;
+    /// viewer or auditor; masker, unmasker or partial-unmasker; subject-user or subject-admin; certificate-requester or
     /// certificate-admin; kmip-client; deployer for CI jobs; deliverer for agents
     #[arg(value_parser = parse_role)]
     role: Role,

@@ -8,7 +8,8 @@ use types::{Reason, Time};
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::input::values::{TimeArg, from_wire_time, now, to_wire_time};
+use crate::input::times::TimeArg;
+use crate::input::values::{from_wire_time, now, to_wire_time};
 use crate::output::note;
 
 /// Asks a node for the time, which needs no role and no quorum.
@@ -22,8 +23,8 @@ pub async fn fetch(client: &Client) -> Result<Time, Failure> {
 /// Returns the time that an argument means on the cluster's clock.
 pub async fn resolve(client: &Client, time: TimeArg) -> Result<Time, Failure> {
     match time {
-        TimeArg::At(time) => Ok(time),
-        TimeArg::Ago(_) | TimeArg::In(_) => Ok(time.at(fetch(client).await?)),
+        TimeArg::At(time) | TimeArg::Period(_, time) => Ok(time),
+        _ => Ok(time.at(fetch(client).await?)),
     }
 }
 
@@ -36,9 +37,9 @@ pub async fn resolve_field(client: &Client, time: Option<TimeArg>) -> Result<Opt
 /// Converts the error of a change that has `time` in its request. If the change needs approval and `time` is relative,
 /// adds a hint: repeating the command would send a different time, which the approval does not cover.
 pub fn failure_with_hint(error: chancery_client::Error, time: Option<TimeArg>) -> Failure {
-    let hint = "a duration gives another time in each request: request this again with an RFC 3339 time";
+    let hint = "a duration gives another time in each request: request this again with a date or a time";
     match time {
-        Some(TimeArg::In(_)) => Failure::from(error).hint_for(Reason::ApprovalRequired, hint),
+        Some(TimeArg::In(_) | TimeArg::Ago(_)) => Failure::from(error).hint_for(Reason::ApprovalRequired, hint),
         _ => error.into(),
     }
 }

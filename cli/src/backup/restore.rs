@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use cli_common::input::values::{format_minute, now, parse_past_time};
+use cli_common::input::times::parse_past_time;
+use cli_common::input::values::{format_minute, now};
 use cli_common::output::fields::NodeName;
 use cli_common::output::progress::Progress;
 use cli_common::output::{counted, note, with_fields};
@@ -29,8 +30,9 @@ pub(crate) struct RestoreArgs {
     /// configuration]
     #[arg(long, value_name = "SOURCE")]
     backup: Option<PathBuf>,
-    /// Stop at this time (RFC 3339), or this long ago (1h), and list the later keys and revocations
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text).map(|time| time.at(now())))]
+    /// Stop at this time ("2026-12-30 14:00" in UTC, or with an offset such as +01:00), at the end of this day, or
+    /// this long ago (1h), and list the later keys and revocations
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text).map(|time| time.end(now())))]
     until: Option<Time>,
     /// Restore even if the cluster has written to the configured destination in the last minute, and so may be running
     #[arg(long)]

@@ -1,5 +1,6 @@
 //! `chancery cluster`: cluster status, join tokens and node management.
 
+mod expiring;
 mod export;
 pub(crate) mod join_tokens;
 pub(crate) mod limits;
@@ -25,6 +26,12 @@ pub(crate) enum ClusterCommand {
     ///
     /// Exits with 8 unless the cluster has a leader and every node is healthy, that is, ready to serve requests.
     Status,
+    /// List what expires or is destroyed unless a person acts, soonest first
+    ///
+    /// Covers credentials, issuers, trusted roots, certificates that were not renewed, entries, role bindings,
+    /// compliance exceptions and scheduled destructions. Omits what renews itself, such as SVIDs. With --namespace, lists
+    /// only that namespace's certificates, entries, role bindings and destructions.
+    Expiring(expiring::ExpiringArgs),
     /// Create, list and revoke one-time join tokens
     #[command(subcommand)]
     Token(join_tokens::TokenCommand),
@@ -156,6 +163,7 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
         ClusterCommand::ConfirmTime => settings::confirm_time(context).await,
         ClusterCommand::TransferLeader { node } => nodes::transfer_leader(node, context).await,
         ClusterCommand::Drain { node, undo } => nodes::drain(node, undo, context).await,
+        ClusterCommand::Expiring(args) => expiring::run(args, context).await,
         ClusterCommand::Export(args) => export::run(args, context).await,
         ClusterCommand::Mount(command) => mount::run(command, context).await,
     }

@@ -46,6 +46,10 @@ pub(crate) struct InitArgs {
     /// Name at which other machines reach the new node [default: none, so it listens only on loopback]
     #[arg(long, value_name = "HOST", conflicts_with = "running")]
     hostname: Option<String>,
+    /// API port of the new node. Its peer, health and console ports are 1, 2 and 4 higher
+    #[arg(long, value_name = "PORT", default_value_t = 7443, conflicts_with = "running")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=65_531))]
+    port: u16,
     /// New directory for the new node's backups [default: ~/chancery-backups]
     #[arg(long, value_name = "DIR", conflicts_with = "running")]
     backup_dir: Option<PathBuf>,

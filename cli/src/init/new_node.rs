@@ -4,7 +4,7 @@
 //! written a backup, and stops it. `chancery server` then finds the settings.
 
 use std::fs::DirBuilder;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -90,7 +90,7 @@ pub(super) async fn run(args: &InitArgs, context: &Context) -> Result<(), Failur
     let answers = ask(args, &mut paths)?;
     let interrupted = stop_signal(false)?;
     let mut created = Created::default();
-    let config = paths.create(answers.hostname.as_deref(), &mut created)?;
+    let config = paths.create(answers.hostname.as_deref(), args.port, &mut created)?;
     created.dir(&context.credentials_dir()?);
     let loopback = Address::parse(&format!("127.0.0.1:{}", config.api.listen.port()));
 
@@ -111,9 +111,8 @@ pub(super) async fn run(args: &InitArgs, context: &Context) -> Result<(), Failur
         (_, Some(result)) => result?,
         (result, None) => {
             let reason = result.err().map(|error| error.to_string()).unwrap_or_default();
-            return Err(Failure::new(Exit::Failed, format!("cannot run the node: {reason}")).hint(
-                "if `chancery dev` is running, stop it; to initialize a node that is running, pass its --data-dir",
-            ));
+            return Err(Failure::new(Exit::Failed, format!("cannot run the node: {reason}"))
+                .hint("no settings file was kept: check the CHANCERY_ variables, and run `chancery init` again"));
         }
     };
     // The CLI on this machine must work even if the host name does not resolve.
@@ -131,6 +130,7 @@ fn ask(args: &InitArgs, paths: &mut Paths) -> Result<Answers, Failure> {
         ("--trust-domain", args.trust_domain.is_some()),
         ("--seal-passphrase-file", args.seal_passphrase_file.is_some()),
     ])?;
+    check_ports(args.port, Ipv4Addr::LOCALHOST)?;
     let trust_domain = args.trust_domain()?;
     let hostname = match &args.hostname {
         Some(name) => parse_hostname(name).map_err(|reason| Failure::new(Exit::Usage, reason))?,
@@ -140,6 +140,9 @@ fn ask(args: &InitArgs, paths: &mut Paths) -> Result<Answers, Failure> {
         )?,
         None => None,
     };
+    if hostname.is_some() {
+        check_ports(args.port, Ipv4Addr::UNSPECIFIED)?;
+    }
     let backup_dir = match &args.backup_dir {
         Some(dir) => dir.clone(),
         None if questions::has_terminal() => loop {
@@ -159,6 +162,31 @@ fn ask(args: &InitArgs, paths: &mut Paths) -> Result<Answers, Failure> {
     }
     let passphrase = args.seal_passphrase("new passphrase")?;
     Ok(Answers { trust_domain, hostname, passphrase })
+}
+
+/// Returns the addresses of the API, peer, health and console ports. Only the first two listen on `interface`.
+fn listen_addresses(port: u16, interface: Ipv4Addr) -> [SocketAddr; 4] {
+    let offsets = [(interface, 0), (interface, 1), (Ipv4Addr::LOCALHOST, 2), (Ipv4Addr::LOCALHOST, 4)];
+    offsets.map(|(interface, offset)| SocketAddr::from((interface, port + offset)))
+}
+
+/// Fails if the node could not listen on one of its ports.
+fn check_ports(port: u16, interface: Ipv4Addr) -> Result<(), Failure> {
+    for (name, address) in ["API", "peer", "health", "console"].into_iter().zip(listen_addresses(port, interface)) {
+        let variable = format!("CHANCERY_{}_LISTEN", name.to_ascii_uppercase());
+        let (address, fix) = match std::env::var(&variable).ok().and_then(|text| text.parse().ok()) {
+            Some(address) => (address, format!("change {variable}")),
+            None => (address, "choose other ports with --port".to_owned()),
+        };
+        if let Err(error) = TcpListener::bind(address) {
+            let message = format!("cannot run the node: its {name} port {address} is not available: {error}");
+            return Err(Failure::new(Exit::Failed, message).hint(format!(
+                "stop the program that uses it, such as `chancery dev`, or {fix}; to initialize a node that is \
+                 running, pass its --data-dir"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn parse_hostname(text: &str) -> Result<Option<String>, String> {
@@ -256,7 +284,7 @@ impl Paths {
     }
 
     /// Writes the backup key and the settings, and loads the settings as `chancery server` will.
-    fn create(&self, hostname: Option<&str>, created: &mut Created) -> Result<Config, Failure> {
+    fn create(&self, hostname: Option<&str>, port: u16, created: &mut Created) -> Result<Config, Failure> {
         // This file is never replaced, so a second `init` at the same time stops here with nothing to remove.
         let recipient = write_key(&self.backup_key_file)?;
         created.file(&self.backup_key_file);
@@ -270,7 +298,7 @@ impl Paths {
         check_not_shared(&self.backup_dir, self.backup_key_file.parent().unwrap_or(Path::new("/")))?;
         created.dir(&self.backup_dir);
         private_file::create_dir(&self.data_dir)?;
-        private_file::write_new(&self.config_file, self.settings(hostname, &recipient).as_bytes())?;
+        private_file::write_new(&self.config_file, self.settings(hostname, port, &recipient).as_bytes())?;
         created.file(&self.config_file);
         // Environment variables may change the ports, but not the directories that a failure removes.
         let fixed = |settings: &mut Settings| {
@@ -280,18 +308,23 @@ impl Paths {
         Config::load(Some(&self.config_file), fixed).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
     }
 
-    fn settings(&self, hostname: Option<&str>, recipient: &str) -> String {
+    fn settings(&self, hostname: Option<&str>, port: u16, recipient: &str) -> String {
         let quote = |path: &Path| toml::Value::from(path.display().to_string());
         let (data, backups) = (quote(&self.data_dir), quote(&self.backup_dir));
-        let (setting, host) = hostname.map_or(("listen", "127.0.0.1"), |name| ("advertise", name));
+        let interface = if hostname.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+        let [api, peer, health, console] = listen_addresses(port, interface);
+        let advertise = hostname.map_or_else(String::new, |host| {
+            format!("api.advertise = \"{host}:{port}\"\npeer.advertise = \"{host}:{}\"\n", peer.port())
+        });
         format!(
             r#"# Settings of `chancery server`, written by `chancery init`. Restart the node after a change.
 data_dir = {data}
 seal.type = "passphrase"
 
-api.{setting} = "{host}:7443"
-peer.{setting} = "{host}:7444"
-console.listen = "127.0.0.1:7447"
+{advertise}api.listen = "{api}"
+peer.listen = "{peer}"
+health.listen = "{health}"
+console.listen = "{console}"
 
 backup.recipients = ["{recipient}"]
 backup.dir = {backups}

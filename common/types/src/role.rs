@@ -50,6 +50,8 @@ named_enum! {
         Deployer = "deployer",
         /// Create, read, use and destroy its own KMIP objects.
         KmipClient = "kmip-client",
+        /// Read settings and status, but not the audit log or other records of what callers did.
+        Viewer = "viewer",
     }
 }
 

@@ -653,7 +653,7 @@ pub struct Binding {
     #[prost(string, tag = "1")]
     pub principal: ::prost::alloc::string::String,
     /// One of `admin`, `key-admin`, `key-user`, `key-encrypter`, `key-decrypter`, `key-signer`, `key-verifier`,
-    /// `entry-admin`, `policy-admin`, `auditor`, `masker`, `unmasker`, `partial-unmasker`, `subject-user`,
+    /// `entry-admin`, `policy-admin`, `auditor`, `viewer`, `masker`, `unmasker`, `partial-unmasker`, `subject-user`,
     /// `subject-admin`, `certificate-requester`, `certificate-admin`, `kmip-client`, `deployer` and `deliverer`.
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
@@ -902,6 +902,53 @@ pub struct ClusterStatus {
     /// cluster has one site and no backup destination.
     #[prost(uint64, optional, tag = "52")]
     pub protected_index: ::core::option::Option<u64>,
+}
+/// Request for `ClusterService.GetExpiries`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetExpiriesRequest {
+    /// `namespaces/{ns}` for the certificates, entries, role bindings and destructions of one namespace, or empty for the
+    /// whole cluster.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Returns what expires before this time. Defaults to 30 days from now.
+    #[prost(message, optional, tag = "2")]
+    pub end_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// Response for `ClusterService.GetExpiries`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetExpiriesResponse {
+    /// The first 500 items of each kind, soonest first.
+    #[prost(message, repeated, tag = "1")]
+    pub expiries: ::prost::alloc::vec::Vec<Expiry>,
+    /// The kinds of which items may be absent: there are more than 500, the caller may not list them, or a node did not
+    /// respond.
+    #[prost(string, repeated, tag = "2")]
+    pub incomplete_kinds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Something that expires or is destroyed unless a person acts.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct Expiry {
+    /// What it is, such as `operator`, `secret_id`, `certificate`, `entry`, `role_binding` or `key_destruction`.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// Human-readable name of the item or of its holder. Empty if there is only one of its kind.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Time when it expires or is destroyed.
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether that time has passed.
+    #[prost(bool, tag = "4")]
+    pub expired: bool,
+    /// Human-readable description of how to renew or keep it.
+    #[prost(string, tag = "5")]
+    pub next_step: ::prost::alloc::string::String,
 }
 /// Which losses the cluster survives, given the nodes that are healthy now.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -2049,6 +2096,10 @@ crate::rpc::method!(
 crate::rpc::method!(
     Unary, "/chancery.cluster.v1.ClusterService/GetStatus", GetStatusRequest,
     ClusterStatus
+);
+crate::rpc::method!(
+    Unary, "/chancery.cluster.v1.ClusterService/GetExpiries", GetExpiriesRequest,
+    GetExpiriesResponse
 );
 crate::rpc::method!(
     Unary, "/chancery.cluster.v1.ClusterService/CreateJoinToken", CreateJoinTokenRequest,

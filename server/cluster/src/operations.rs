@@ -8,6 +8,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     // The cluster and its nodes
     custom::<_, cluster::InitRequest>(),
     query::<_, cluster::GetStatusRequest>().http("GET /v1/cluster"),
+    query::<_, cluster::GetExpiriesRequest>().http("GET /v1/cluster/expiries"),
     custom::<_, cluster::GetTrustDocumentRequest>().http("GET /v1/cluster/trustDocument"),
     query::<_, cluster::WhoAmIRequest>().http("GET /v1/whoami"),
     mutation::<_, cluster::CreateJoinTokenRequest>().http("POST /v1/tokens"),

@@ -190,6 +190,17 @@ fn label_scope_must_match_before_and_after_a_change() {
 }
 
 #[test]
+fn viewer_reads_everything_except_what_callers_did() {
+    let (auditor, viewer) = (roles::actions(Role::Auditor), roles::actions(Role::Viewer));
+    assert!(viewer.is_subset(&auditor));
+    let withheld = "ListRecords TailRecords SearchRecords GetHead GetInclusionProof GetConsistencyProof ReadLeaves \
+                    ListFindings GetFinding ListResponses ListSignals GetServiceGraph GetBudgetSuggestion \
+                    GetBudgetUsage GenerateComplianceReport";
+    let difference: BTreeSet<_> = auditor.difference(&viewer).map(|action| action.name()).collect();
+    assert_eq!(difference, withheld.split(' ').collect(), "add a new read action to `viewer`, or to this list");
+}
+
+#[test]
 fn role_actions_come_from_the_shipped_policies() {
     let expected = [Action::Decrypt, Action::AsymmetricDecrypt, Action::GetKey, Action::GetAlias];
     assert_eq!(roles::actions(Role::KeyDecrypter), BTreeSet::from(expected));

@@ -5,14 +5,15 @@ use chancery_client::envelope::EncryptionContext;
 use chancery_client::proto::audit::v1::SearchRequest;
 use clap::{Args, ValueEnum};
 use cli_common::input::pagination::PAGE_SIZE;
-use cli_common::input::values::parse_past_time;
+use cli_common::input::values::to_wire_time;
 use cli_common::output::{Format, note};
-use cli_common::{Context, Exit, Failure, cluster_time};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use serde_json::{Value, json};
 use types::{NamespaceName, NodeId};
 
 use super::record_view::{RecordView, note_gap, note_unreachable};
+use crate::shared::audit_search::RangeArgs;
 use crate::shared::encryption_context::parse_key_value;
 
 /// Arguments of `audit search`.
@@ -37,12 +38,8 @@ pub(super) struct FilterArgs {
     /// Only records of this resource or its children: keys/NAME, entries/NAME, namespaces/NAME, operators/NAME
     #[arg(long, value_name = "RESOURCE")]
     resource: Option<String>,
-    /// Only records at or after this time (RFC 3339), or newer than this age (1h)
-    #[arg(long, value_name = "TIME")]
-    since: Option<String>,
-    /// Only records before this time (RFC 3339), or older than this age (1h)
-    #[arg(long, value_name = "TIME")]
-    until: Option<String>,
+    #[command(flatten)]
+    range: RangeArgs,
     /// Only records with this outcome
     #[arg(long, value_name = "OUTCOME")]
     outcome: Option<OutcomeArg>,
@@ -119,14 +116,9 @@ pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) ->
 impl FilterArgs {
     /// Builds the request, with times by the cluster's clock.
     pub(super) async fn resolve(self, client: &Client, context: &Context) -> Result<SearchRequest, Failure> {
-        let parse = |text: Option<&str>| {
-            text.map(parse_past_time).transpose().map_err(|reason| Failure::new(Exit::Invalid, reason))
-        };
-        let (since, until) = (parse(self.since.as_deref())?, parse(self.until.as_deref())?);
-        let mut request = self.into_request(context.explicit_namespace(), &context.parent())?;
-        request.start_time = cluster_time::resolve_field(client, since).await?;
-        request.end_time = cluster_time::resolve_field(client, until).await?;
-        Ok(request)
+        let (since, until) = self.range.resolve(client).await?;
+        let request = self.into_request(context.explicit_namespace(), &context.parent())?;
+        Ok(SearchRequest { start_time: since.map(to_wire_time), end_time: until.map(to_wire_time), ..request })
     }
 
     /// Builds a request without times that is limited to `scope`, and resolves short resource names in `parent`.

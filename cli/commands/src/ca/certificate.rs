@@ -8,12 +8,13 @@ use chancery_client::proto::ca::v1::{
 };
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
-use cli_common::input::values::{Choices, choice_parser, parse_duration, to_wire_duration};
+use cli_common::input::times::{TimeArg, parse_future_time};
+use cli_common::input::values::{Choices, choice_parser, to_wire_duration};
 use cli_common::output::fields::to_pem;
 use cli_common::output::{note, printable};
-use cli_common::{Context, Failure, ResultExt as _};
+use cli_common::{Context, Failure, ResultExt as _, cluster_time};
 use transport::pki_file::PkiFile;
-use types::{Millis, Reason};
+use types::Reason;
 
 use super::issue;
 use super::views::{CERTIFICATE_COLUMNS, certificate_text};
@@ -27,9 +28,9 @@ const LIST_HINT: &str =
 pub(crate) enum CertificateCommand {
     /// List the certificates of a namespace, those that expire first at the top
     List {
-        /// Only list valid certificates that expire within this time
-        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-        expires_within: Option<Millis>,
+        /// Only list valid certificates that expire within this time, for example 30d or "this month"
+        #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
+        expires_within: Option<TimeArg>,
         #[command(flatten)]
         filter: FilterArgs,
     },
@@ -77,9 +78,14 @@ const REASONS: Choices<RevocationReason> = &[
 
 /// Runs a `ca certificate` subcommand.
 pub(super) async fn run(command: CertificateCommand, context: &Context) -> Result<(), Failure> {
-    let pki = context.client().await?.pki();
+    let client = context.client().await?;
+    let pki = client.pki();
     match command {
         CertificateCommand::List { expires_within, filter } => {
+            let expires_within = match expires_within {
+                Some(within) => Some(cluster_time::fetch(&client).await.map(|now| within.end(now).since(now))?),
+                None => None,
+            };
             let request = ListCertificatesRequest {
                 parent: context.parent(),
                 filter: filter.filter,

@@ -15,7 +15,8 @@ use chancery_client::proto::ca::v1::{
 use clap::{Args, Subcommand};
 use cli_common::input::mesh_setting::MeshSetting;
 use cli_common::input::pagination::FilterArgs;
-use cli_common::input::values::{TimeArg, parse_duration, parse_future_time, short_name, to_wire_duration};
+use cli_common::input::times::{TimeArg, parse_future_time};
+use cli_common::input::values::{parse_duration, short_name, to_wire_duration};
 use cli_common::lists::fetch_entries_of;
 use cli_common::output::{Show, api_json, note, print_item};
 use cli_common::{Context, Exit, Failure, cluster_time};
@@ -91,7 +92,7 @@ pub(crate) struct EntryFieldArgs {
     /// Hint that lets a workload choose between several identities
     #[arg(long, value_name = "TEXT")]
     hint: Option<String>,
-    /// When the entry expires: a duration, for example 30d, or an RFC 3339 time
+    /// When the entry expires, in UTC: 30d, "2027-03-01 14:00", or the start of a day such as 2027-03-01
     #[arg(long, value_name = "WHEN", value_parser = parse_future_time)]
     expires: Option<TimeArg>,
     /// Label that filters, role bindings and policies can match; may be repeated

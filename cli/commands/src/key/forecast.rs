@@ -3,9 +3,9 @@
 use chancery_client::proto::kms::v1::GetKeyRequest;
 use clap::Args;
 use cli_common::input::pagination::KeyFilterArgs;
-use cli_common::input::values::parse_duration;
+use cli_common::input::times::{TimeArg, parse_future_time};
 use cli_common::{Context, Exit, Failure, cluster_time};
-use types::{Millis, Time};
+use types::Time;
 
 use super::fetch_keys;
 use super::views::{FORECAST_COLUMNS, ForecastView};
@@ -15,9 +15,9 @@ use super::views::{FORECAST_COLUMNS, ForecastView};
 pub(crate) struct ForecastArgs {
     /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME [default: all keys in the namespace]
     key: Option<String>,
-    /// Only keys due within this time, for example 30d, and keys whose usage rate is not known yet
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    within: Option<Millis>,
+    /// Only keys due within this time, for example 30d or "this month", and keys whose usage rate is not known yet
+    #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
+    within: Option<TimeArg>,
     #[command(flatten)]
     filtered: KeyFilterArgs,
 }
@@ -32,7 +32,7 @@ pub(super) async fn run(args: ForecastArgs, context: &Context) -> Result<(), Fai
         None => fetch_keys(&(&args.filtered).into(), context).await?,
     };
     let cutoff = match args.within {
-        Some(within) => cluster_time::fetch(&context.client().await?).await?.after(within),
+        Some(within) => within.end(cluster_time::fetch(&context.client().await?).await?),
         None => Time::NEVER,
     };
     let mut rotating: Vec<_> = keys.iter().filter_map(ForecastView::from_key).collect();

@@ -10,6 +10,7 @@ mod masking_settings;
 mod public_key;
 pub(crate) mod rewrap_status;
 mod suggest_budget;
+mod usage;
 mod views;
 
 use chancery_client::Error;
@@ -70,6 +71,10 @@ pub(crate) enum KeyCommand {
     PublicKey(public_key::PublicKeyArgs),
     /// Show which key and version encrypted a ciphertext, and whether it can still be decrypted
     Identify(identify::IdentifyArgs),
+    /// Show who used a key, through every API and on all nodes; by default, in the last 24 hours
+    ///
+    /// This reads the audit log, so it needs the auditor role. A batch or a stream counts as one call.
+    Usage(usage::UsageArgs),
     /// Show which old versions are still in use, and the recommended next step for each
     ///
     /// The counts cover all nodes and lag by several seconds. A version unused for a week is considered safe to retire.
@@ -311,6 +316,7 @@ pub(crate) async fn run(command: KeyCommand, context: &Context) -> Result<(), Fa
         KeyCommand::Forecast(args) => forecast::run(args, context).await,
         KeyCommand::Identify(args) => identify::run(args, context).await,
         KeyCommand::PublicKey(args) => public_key::run(args, context).await,
+        KeyCommand::Usage(args) => usage::run(args, context).await,
         KeyCommand::RewrapStatus(args) => rewrap_status::run(args, context).await,
         KeyCommand::Import(args) => import_export::import(args, context).await,
         KeyCommand::Export(args) => import_export::export(args, context).await,

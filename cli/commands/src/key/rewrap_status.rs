@@ -1,16 +1,18 @@
 //! `chancery key rewrap-status`: reports which old key versions are still in use and recommends the next step for each.
 
-use chancery_client::Error;
 use chancery_client::api::Keys;
+use chancery_client::proto::cluster::v1::ListNamespacesRequest;
 use chancery_client::proto::kms::v1::{
-    GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, Purpose, VersionActivity, VersionState,
+    GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, ListKeysRequest, Purpose, VersionActivity, VersionState,
 };
+use chancery_client::{Client, Error};
 use clap::Args;
-use cli_common::input::pagination::{KeyFilterArgs, fetch_all};
+use cli_common::input::pagination::{FilterArgs, KeyFilterArgs, fetch_all};
+use cli_common::input::times::{TimeArg, parse_past_time};
 use cli_common::input::values::{format_minute, from_wire_time, parse_duration, short_name};
 use cli_common::output::fields::or_dash;
 use cli_common::output::{Columns, api_json};
-use cli_common::{Context, Failure};
+use cli_common::{Context, Failure, cluster_time};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use types::{Millis, Time, limits};
@@ -26,7 +28,14 @@ const CONCURRENT_KEYS_MAX: usize = 16;
 #[derive(Args, Debug)]
 pub(crate) struct RewrapStatusArgs {
     /// Short name, or namespaces/NAMESPACE/keys/NAME; if omitted, shows the old versions of all keys in the namespace
+    #[arg(conflicts_with_all = ["all_namespaces", "filter"])]
     key: Option<String>,
+    /// Show the old versions of the keys in all namespaces
+    #[arg(long)]
+    all_namespaces: bool,
+    /// Only versions that a caller used, or tried to use, since this time, for example 7d or yesterday
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
+    used_since: Option<TimeArg>,
     /// Only versions that have not been used on any node for this long, for example 30d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     idle_for: Option<Millis>,
@@ -52,12 +61,17 @@ struct VersionUsageView {
     /// How long the version is known to have been unused.
     #[serde(skip)]
     idle: Millis,
+    #[serde(skip)]
+    shows_namespace: bool,
 }
 
 pub(crate) async fn run(args: RewrapStatusArgs, context: &Context) -> Result<(), Failure> {
-    let keys = context.client().await?.keys();
+    let client = context.client().await?;
+    let keys = client.keys();
+    let used_since = cluster_time::resolve_field(&client, args.used_since).await?.as_ref().map(from_wire_time);
     let (selected, old_only) = match &args.key {
         Some(key) => (vec![keys.get(GetKeyRequest { name: context.key_name(key)? }).await?], false),
+        None if args.all_namespaces => (fetch_cluster_keys(&client, (&args.filtered).into()).await?, true),
         None => (fetch_keys(&(&args.filtered).into(), context).await?, true),
     };
     // Skip keys that were never rotated: they have no old versions.
@@ -66,7 +80,19 @@ pub(crate) async fn run(args: RewrapStatusArgs, context: &Context) -> Result<(),
     let rows: Vec<_> = rows.try_concat().await?;
     let min_idle = args.idle_for.unwrap_or(Millis::ZERO);
     let rows = rows.into_iter().filter(|row| !(old_only && row.primary) && row.idle >= min_idle);
+    let rows = rows.filter(|row| row.last_use >= used_since);
+    let rows = rows.map(|row| VersionUsageView { shows_namespace: args.all_namespaces, ..row });
     context.print_list(rows.collect(), USAGE_COLUMNS)
+}
+
+async fn fetch_cluster_keys(client: &Client, FilterArgs { filter }: FilterArgs) -> Result<Vec<Key>, Error> {
+    let mut keys = Vec::new();
+    let request = ListNamespacesRequest { filter: "key_count > 0".to_owned(), ..Default::default() };
+    for namespace in fetch_all(request, &client.namespaces()).await? {
+        let request = ListKeysRequest { parent: namespace.name, filter: filter.clone(), ..Default::default() };
+        keys.extend(fetch_all(request, &client.keys()).await?);
+    }
+    Ok(keys)
 }
 
 async fn fetch_version_usage(keys: &Keys, key: Key) -> Result<Vec<VersionUsageView>, Error> {
@@ -105,6 +131,7 @@ impl VersionUsageView {
             },
             last_use,
             idle,
+            shows_namespace: false,
         }
     }
 }
@@ -139,7 +166,7 @@ fn next(
 }
 
 const USAGE_COLUMNS: Columns<VersionUsageView> = &[
-    ("KEY", |usage| short_name(&usage.key).to_owned()),
+    ("KEY", |usage| if usage.shows_namespace { usage.key.clone() } else { short_name(&usage.key).to_owned() }),
     ("VERSION", |usage| format!("v{}", usage.version)),
     ("STATE", |usage| {
         let primary = if usage.primary { ", primary" } else { "" };

@@ -15,9 +15,10 @@ use serde::Serialize;
 use types::shell::shell_quote;
 use types::{Action, Binding, Millis, Principal, Role, Scope, Time};
 
-use super::history::{History, LimitArgs};
+use super::history::History;
 use super::replay::{Replayed, replay};
 use super::stored::{self, ParentArgs, parent_flag};
+use crate::shared::audit_search::LimitArgs;
 
 /// How long after it was applied a policy without `@review_by` is due for review.
 const REVIEW_PERIOD: Millis = Millis::from_days(90);
@@ -29,7 +30,7 @@ const KEY_BINDINGS_MAX: usize = 3;
 pub(crate) struct AdviseArgs {
     #[command(flatten)]
     parent: ParentArgs,
-    /// Consider the requests since this time (RFC 3339), or newer than this age
+    /// Consider the requests since this time, in UTC: yesterday, 2026-12-30, or an age such as 7d
     #[arg(long, value_name = "TIME", default_value = "30d")]
     since: String,
     #[command(flatten)]

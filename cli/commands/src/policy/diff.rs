@@ -11,9 +11,10 @@ use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 
 use super::files::Files;
-use super::history::{History, LimitArgs};
+use super::history::History;
 use super::replay::{Replayed, replay};
 use super::stored::{self, ParentArgs};
+use crate::shared::audit_search::LimitArgs;
 
 /// Arguments of `policy diff`.
 #[derive(Args, Debug)]
@@ -26,7 +27,7 @@ pub(crate) struct DiffArgs {
     /// Assume that the policies that are not among the files are deleted
     #[arg(long)]
     prune: bool,
-    /// Replay the requests since this time (RFC 3339), or newer than this age
+    /// Replay the requests since this time, in UTC: yesterday, 2026-12-30, or an age such as 7d
     #[arg(long, value_name = "TIME", default_value = "24h")]
     since: String,
     #[command(flatten)]

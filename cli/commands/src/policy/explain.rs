@@ -6,7 +6,8 @@ use chancery_client::Client;
 use chancery_client::proto::access::v1::{ContextAttribute, EvaluatePoliciesRequest, HypotheticalRequest};
 use clap::Args;
 use cli_common::input::algorithms::algorithm_parser;
-use cli_common::input::values::{parse_rfc3339, short_name, to_wire_time};
+use cli_common::input::times::parse_future_time;
+use cli_common::input::values::{now, short_name, to_wire_time};
 use cli_common::output::fields::{format_fields, or_dash};
 use cli_common::output::{Show, note};
 use cli_common::{Context, Exit, Failure};
@@ -166,7 +167,7 @@ pub(super) fn qualify_resource(resource: &str, namespace: &NamespaceName) -> Str
 /// Removes the attribute `now` and returns its value.
 pub(super) fn take_time(attributes: &mut Vec<Attribute>) -> Result<Option<Time>, String> {
     let position = attributes.iter().position(|(name, _)| name == "now");
-    position.map(|position| parse_rfc3339(&attributes.remove(position).1)).transpose()
+    position.map(|position| parse_future_time(&attributes.remove(position).1).map(|time| time.at(now()))).transpose()
 }
 
 /// Returns the file and line of a statement, unless it is built in or the caller may not read it.

@@ -4,24 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use chancery_client::Client;
-use chancery_client::proto::audit::v1::{Gap, ListRecordsRequest, Record, SearchRequest};
-use clap::Args;
-use cli_common::input::pagination::PAGE_SIZE;
-use cli_common::input::values::{from_wire_time, parse_past_time, to_wire_time};
-use cli_common::{Exit, Failure, ResultExt as _, cluster_time};
+use chancery_client::proto::audit::v1::{Record, SearchRequest};
+use cli_common::input::times::parse_past_time;
+use cli_common::input::values::{from_wire_time, to_wire_time};
+use cli_common::{Exit, Failure, cluster_time};
 use policy::RecordedContext;
 use policy::hypothetical::{self, Attribute};
 use types::action::ActionKind;
 use types::limits::TRAFFIC_TEXT_BYTES_MAX;
-use types::{Action, Binding, NodeId, Principal, Reason, Role, Scope, Time};
+use types::{Action, Binding, Principal, Reason, Role, Scope, Time};
 
-/// The `--limit` option.
-#[derive(Args, Debug)]
-pub(crate) struct LimitArgs {
-    /// Maximum number of audit records to read, newest first
-    #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
-    limit: u64,
-}
+use crate::shared::audit_search::{LimitArgs, read_all};
 
 /// An audited request, without its time.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -69,44 +62,15 @@ impl History {
         let since = parse_past_time(since).map_err(|reason| Failure::new(Exit::Invalid, reason))?;
         let since = cluster_time::resolve(client, since).await?;
         let mut history = Self { since, ..Self::default() };
-        let mut request = SearchRequest { start_time: Some(to_wire_time(since)), ..search(parent, PAGE_SIZE) };
-        let mut remaining = args.limit;
-        loop {
-            let hint = "this command reads the audit log, which needs the auditor role";
-            let page = client.audit().search(request.clone()).await.hint_for(Reason::PermissionDenied, hint)?;
-            for gap in &page.gaps {
-                if !ends_before(client, gap, since).await {
-                    let Gap { log, start_index, cause, .. } = gap;
-                    history.warnings.push(format!(
-                        "the log `{log}` has a gap from record {start_index} ({cause}), which may hide requests"
-                    ));
-                }
-            }
-            for node in page.unreachable_nodes {
-                history.warnings.push(format!("{} did not respond, so its latest records may be absent", NodeId(node)));
-            }
-            for record in &page.records {
-                if remaining == 0 {
-                    history.is_truncated = true;
-                    let (limit, oldest) = (args.limit, history.oldest.unwrap_or(since));
-                    history.warnings.push(format!(
-                        "the search was truncated after {limit} records, at {oldest}: raise --limit or shorten --since"
-                    ));
-                    return Ok(history);
-                }
-                remaining -= 1;
-                history.add(record, parent);
-            }
-            if page.next_page_token.is_empty() {
-                return Ok(history);
-            }
-            request.page_token = page.next_page_token;
-        }
+        let request = SearchRequest { start_time: Some(to_wire_time(since)), ..search(parent) };
+        let mut warnings = Vec::new();
+        let is_truncated = read_all(client, request, args, &mut warnings, |record| history.add(record, parent)).await?;
+        Ok(Self { is_truncated, warnings, ..history })
     }
 
     /// Returns whether the audit log of `parent` has a record from before the window.
     pub(super) async fn has_older_records(&self, client: &Client, parent: &Scope) -> Result<bool, Failure> {
-        let mut request = SearchRequest { end_time: Some(to_wire_time(self.since)), ..search(parent, 1) };
+        let mut request = SearchRequest { end_time: Some(to_wire_time(self.since)), page_size: 1, ..search(parent) };
         loop {
             let page = client.audit().search(request.clone()).await?;
             if !page.records.is_empty() || page.next_page_token.is_empty() {
@@ -171,16 +135,9 @@ fn granted_binding(record: &Record) -> Option<Binding> {
     Some(Binding { principal, role, scope: Scope::parse(&record.resource)? })
 }
 
-fn search(parent: &Scope, page_size: i32) -> SearchRequest {
+fn search(parent: &Scope) -> SearchRequest {
     let namespace = parent.namespace().map(ToString::to_string).unwrap_or_default();
-    SearchRequest { namespace, page_size, ..Default::default() }
-}
-
-/// Returns whether the record after a gap is older than `time`. Only a cluster-wide role can find that out.
-async fn ends_before(client: &Client, gap: &Gap, time: Time) -> bool {
-    let request = ListRecordsRequest { log: gap.log.clone(), start_index: gap.end_index, page_size: 1 };
-    let records = client.audit().list(request).await.map(|page| page.records).unwrap_or_default();
-    records.first().and_then(|record| record.time.as_ref()).is_some_and(|next| from_wire_time(next) < time)
+    SearchRequest { namespace, ..Default::default() }
 }
 
 /// Returns the decisions that an API call needed, each with the time of the caller's login. The list is empty if

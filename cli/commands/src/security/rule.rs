@@ -7,7 +7,8 @@ use chancery_client::proto::security::v1::{
 };
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
-use cli_common::input::values::{TimeArg, parse_past_time, short_name};
+use cli_common::input::times::{TimeArg, parse_past_time};
+use cli_common::input::values::short_name;
 use cli_common::output::fields::{format_fields, or_dash};
 use cli_common::output::{Columns, Show as _, note, printable};
 use cli_common::{Context, Exit, Failure, ResultExt as _, cluster_time};
@@ -58,7 +59,7 @@ pub(crate) struct EnforceArgs {
     /// Name of the rule
     #[arg(value_parser = parse_rule_name)]
     name: String,
-    /// Replay the audit records since this time (RFC 3339) or age
+    /// Replay the audit records since this time, in UTC: yesterday, 2026-12-30, or an age such as 7d
     #[arg(long, value_name = "TIME", value_parser = parse_past_time, default_value = "30d")]
     since: TimeArg,
     /// Do not ask for confirmation

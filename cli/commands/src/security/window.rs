@@ -3,9 +3,8 @@
 use chancery_client::proto::security::v1::{CreateWindowRequest, DeleteWindowRequest, ListWindowsRequest, Window};
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
-use cli_common::input::values::{
-    TimeArg, parse_cluster_scoped_name, parse_duration, parse_future_time, short_name, to_wire_duration,
-};
+use cli_common::input::times::{TimeArg, parse_future_time};
+use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
 use cli_common::output::Columns;
 use cli_common::output::fields::{full_time, or_dash};
 use cli_common::{Context, Failure, cluster_time};
@@ -44,7 +43,7 @@ pub(crate) struct CreateArgs {
     /// Only cover this rule; can be repeated
     #[arg(long = "rule", value_name = "RULE", value_parser = parse_rule_name)]
     rules: Vec<String>,
-    /// When it starts: an RFC 3339 time, or a duration from now [default: now]
+    /// When it starts, in UTC: "tomorrow 02:00", "2027-03-01 14:00", or a duration from now [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
     start: Option<TimeArg>,
     /// Label the findings as a drill and respond as usual, instead of dropping the alerts

@@ -1,6 +1,7 @@
 //! Code that several of this crate's commands use.
 
 pub(crate) mod armor;
+pub(crate) mod audit_search;
 pub(crate) mod browser;
 pub(crate) mod budget;
 pub(crate) mod ciphertext;

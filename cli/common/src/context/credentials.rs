@@ -12,11 +12,12 @@ use types::limits::CLIENT_SIGNATURE_TIMEOUT;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::input::values;
+use crate::input::{passphrase, values};
 
 /// The agent's socket, unless `SPIFFE_ENDPOINT_SOCKET` is set.
 pub const DEFAULT_SOCKET: &str = "unix:///run/chancery/agent.sock";
 const TOKEN_VARIABLE: &str = "CHANCERY_TOKEN";
+const UNLOCK: &str = "`chancery auth operator key unlock`";
 
 /// A loaded credential.
 pub(super) struct Credential {
@@ -149,6 +150,21 @@ impl Context {
         }
     }
 
+    /// Loads the enrolled key once, and explains how to avoid typing its passphrase for every command.
+    fn load_operator_key(&self, dir: &CredentialsDir) -> Result<OperatorKey, Failure> {
+        if let Some(key) = self.operator_key.get() {
+            return Ok(key.clone());
+        }
+        let ask = || {
+            let prompt =
+                format!("note: to type the passphrase only once an hour, run {UNLOCK}\nprivate key passphrase: ");
+            let result = passphrase::read_existing(self.passphrase_file(), &prompt, "CHANCERY_PASSPHRASE_FILE");
+            result.map_err(|reason| format!("{reason}; a person needs no file after {UNLOCK}"))
+        };
+        let key = dir.operator_key(&ask)?;
+        Ok(self.operator_key.get_or_init(|| key).clone())
+    }
+
     /// Loads the enrolled key or the login in the credentials directory.
     fn saved_credential(&self) -> Result<Credential, Failure> {
         let path = self.credentials_dir()?;
@@ -166,7 +182,7 @@ impl Context {
         };
         let (dir, profile) = &saved;
         if dir.has_key() {
-            let signer = dir.operator_key(&|| self.key_passphrase())?;
+            let signer = self.load_operator_key(dir)?;
             let mut config = self.config(signer.identity(&profile.name, values::now())?.into(), Some(&saved))?;
             // Leave time to touch a smart card.
             if !dir.has_key_file() && self.globals.timeout.is_none() {

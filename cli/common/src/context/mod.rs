@@ -38,6 +38,8 @@ pub struct Context {
     client: OnceLock<Client>,
     /// The client of a key in ssh-agent. It is reused, because each new connection may need a touch.
     ssh_agent_client: OnceLock<(Client, OperatorKey)>,
+    /// The operator key, so that a command asks for its passphrase only once.
+    operator_key: OnceLock<OperatorKey>,
     /// What to try if the cluster rejects the command's credential.
     rejection_hint: OnceLock<&'static str>,
 }
@@ -45,7 +47,13 @@ pub struct Context {
 impl Context {
     /// Creates the context of a command. It connects only when the command asks for a client.
     pub fn new(globals: GlobalArgs) -> Self {
-        Self { globals, client: OnceLock::new(), ssh_agent_client: OnceLock::new(), rejection_hint: OnceLock::new() }
+        Self {
+            globals,
+            client: OnceLock::new(),
+            ssh_agent_client: OnceLock::new(),
+            operator_key: OnceLock::new(),
+            rejection_hint: OnceLock::new(),
+        }
     }
 
     /// Returns the value for the `validate_only` field of mutating requests.

@@ -6,5 +6,6 @@ pub mod mesh_setting;
 pub mod pagination;
 pub mod passphrase;
 pub mod text_file;
+pub mod times;
 pub mod usage_limits;
 pub mod values;

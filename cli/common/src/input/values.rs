@@ -103,54 +103,6 @@ pub fn format_date(time: Time) -> String {
     text.get(..10).map_or_else(|| text.clone(), str::to_owned)
 }
 
-/// A time on the command line. `cluster_time::resolve` applies a duration to the cluster's time.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TimeArg {
-    /// An absolute time.
-    At(Time),
-    /// This long before now.
-    Ago(Millis),
-    /// This long after now.
-    In(Millis),
-}
-
-impl TimeArg {
-    /// Returns the time that the argument means at `now`.
-    pub const fn at(self, now: Time) -> Time {
-        match self {
-            Self::At(time) => time,
-            Self::Ago(duration) => now.before(duration),
-            Self::In(duration) => now.after(duration),
-        }
-    }
-}
-
-/// Parses an RFC 3339 time, or a duration before now: `1h` means an hour ago.
-///
-/// # Errors
-/// Fails if the text is neither a time nor a duration.
-pub fn parse_past_time(text: &str) -> Result<TimeArg, String> {
-    match parse_duration(text) {
-        Ok(ago) => Ok(TimeArg::Ago(ago)),
-        Err(_) => parse_rfc3339(text)
-            .map(TimeArg::At)
-            .map_err(|error| format!("{error}, or a duration before now, for example 1h")),
-    }
-}
-
-/// Parses an RFC 3339 time, or a duration from now: `30d` means in thirty days.
-///
-/// # Errors
-/// Fails if the text is neither a time nor a duration.
-pub fn parse_future_time(text: &str) -> Result<TimeArg, String> {
-    match parse_duration(text) {
-        Ok(ahead) => Ok(TimeArg::In(ahead)),
-        Err(_) => parse_rfc3339(text)
-            .map(TimeArg::At)
-            .map_err(|error| format!("{error}, or a duration from now, for example 30d")),
-    }
-}
-
 /// Parses an RFC 3339 time.
 ///
 /// # Errors
@@ -367,16 +319,10 @@ mod tests {
     }
 
     #[test]
-    fn parses_and_formats_times() {
+    fn formats_times() {
         let now = Time(1_795_358_000_000);
         assert_eq!(format_minute(now), "2026-11-22T14:33Z");
         assert_eq!(format_date(now), "2026-11-22");
-        assert_eq!(parse_past_time("1h").map(|time| time.at(now)), Ok(now.before(Millis::from_hours(1))));
-        assert_eq!(parse_past_time("2026-11-22T14:33:20Z"), Ok(TimeArg::At(now)));
-        assert_eq!(parse_past_time("2026-11-22T15:33:20+01:00"), Ok(TimeArg::At(now)));
-        assert!(parse_past_time("yesterday").is_err());
-        assert_eq!(parse_future_time("2026-11-22T14:33:20Z"), Ok(TimeArg::At(now)));
-        assert_eq!(parse_future_time("1h").map(|time| time.at(now)), Ok(now.after(Millis::from_hours(1))));
     }
 
     #[test]

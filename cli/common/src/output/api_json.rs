@@ -55,8 +55,8 @@ printable_messages! {
     access: Access, AccessToken, Group, IdentityProvider, LoginRole, Policy, ScimUser, SignalRecord;
     ca: AcmeAccount, AcmeKey, Agent, Attestor, Authority, Certificate, CertificateIssuer, Entry, ExternalAuthorities,
         PkiProfile, Relationship, Revocation;
-    cluster: Approval, ApprovalRules, Backup, Binding, ClusterLimits, ClusterStatus, CompromiseRecovery, JoinToken,
-        Namespace, Operator, RootKey, SealStatus, WhoAmIResponse;
+    cluster: Approval, ApprovalRules, Backup, Binding, ClusterLimits, ClusterStatus, CompromiseRecovery,
+        GetExpiriesResponse, JoinToken, Namespace, Operator, RootKey, SealStatus, WhoAmIResponse;
     compat: Mount;
     compliance: ComplianceStatus, Exception;
     kms: Alias, Hold, Key, KeyVersion, RotationForecast, Subject, VersionActivity;

@@ -308,4 +308,5 @@ actions! {
     DecryptWithKmipObject = "KmipService"."DecryptWithKmipObject", Use, Grant;
     UseSharedKmipObject = "KmipService"."UseSharedKmipObject", Use, Grant;
     ReportUnsynced = "AuditService"."ReportUnsynced", Mutate, Approval;
+    GetExpiries = "ClusterService"."GetExpiries", Read, Exempt;
 }

@@ -520,6 +520,9 @@ service! {
     Cluster in cluster, from cluster;
     /// Returns the status of the cluster and its nodes, as seen by the responding node. Does not require a quorum.
     read status(GetStatusRequest) -> ClusterStatus;
+    /// Returns what expires or is destroyed unless a person acts, soonest first. Omits what renews itself, such as SVIDs.
+    /// Does not require a quorum.
+    local expiries(GetExpiriesRequest) -> GetExpiriesResponse;
     /// Creates a single-use join token for a node or an agent.
     mutate create_join_token(CreateJoinTokenRequest) -> CreateJoinTokenResponse;
     /// Lists the join tokens that can still be redeemed, without their secrets.

@@ -145,6 +145,7 @@ fn scope_to_report(action: Action, target: &Target) -> Option<String> {
         | A::GrantRole
         | A::RevokeRole
         | A::ListBindings
+        | A::GetExpiries
         | A::ListFindings
         | A::CreateAcmeKey
         | A::ListAcmeKeys

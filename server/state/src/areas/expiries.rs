@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use ca::TrustSource;
 use ca::federation::parse_bundle;
 use ca::keys::last_expiry;
+use ca::{Serial, TrustSource};
 use types::limits::CREDENTIAL_EXPIRY_WARNING;
-use types::{Action, Millis, Time, TokenId};
+use types::{Action, Binding, Millis, NamespaceName, Time, TokenId};
 
 use crate::model::AccessTokenKind;
 use crate::store::State;
@@ -53,6 +53,18 @@ types::named_enum! {
         ApiRoot = "api_root",
         /// A TLS certificate in a node's configuration, which the state does not know.
         SuppliedCertificate = "supplied_certificate",
+        /// A certificate in the inventory that was not renewed.
+        Certificate = "certificate",
+        /// A registration entry.
+        Entry = "entry",
+        /// A temporary role binding.
+        RoleBinding = "role_binding",
+        /// An accepted failure of a compliance check.
+        ComplianceException = "compliance_exception",
+        /// The waiting period before a key or key version is destroyed.
+        KeyDestruction = "key_destruction",
+        /// The waiting period before a namespace is destroyed.
+        NamespaceDestruction = "namespace_destruction",
     }
 }
 
@@ -69,13 +81,15 @@ pub struct Expiry {
     pub warn_from: Time,
     /// Its ID, if it is a token or a secret ID.
     pub token: Option<TokenId>,
+    /// Its namespace, if a role in that namespace is enough to list it.
+    pub namespace: Option<NamespaceName>,
 }
 
 impl Expiry {
     /// Returns an item whose warning starts [`CREDENTIAL_EXPIRY_WARNING`] before `at`.
     #[must_use]
     pub const fn new(kind: ExpiryKind, name: String, at: Time) -> Self {
-        Self { kind, at, name, warn_from: at.before(CREDENTIAL_EXPIRY_WARNING), token: None }
+        Self { kind, at, name, warn_from: at.before(CREDENTIAL_EXPIRY_WARNING), token: None, namespace: None }
     }
 
     /// Returns whether the item needs attention at `now`.
@@ -103,13 +117,20 @@ impl Expiry {
     }
 
     fn warning(&self, now: Time) -> String {
+        let (subject, fix) = self.describe(now);
+        format!("{subject} {} at {}: {fix}", if self.at <= now { "expired" } else { "expires" }, self.at)
+    }
+
+    /// Returns what the item is, and how to renew it.
+    #[must_use]
+    pub fn describe(&self, now: Time) -> (String, String) {
         let (name, is_expired) = (&self.name, self.at <= now);
         let replace = |command: &str| {
             let holder = name.rsplit('/').next().unwrap_or_default();
             let id = self.token.map(|id| id.to_string()).unwrap_or_default();
             format!("run `chancery auth {command} {holder}`, or if it is unused, `chancery auth token revoke {id}`")
         };
-        let (subject, fix) = match self.kind {
+        match self.kind {
             ExpiryKind::LastAdmin if is_expired => (
                 "the last break-glass admin's credential".to_owned(),
                 "run `chancery auth operator recover NAME --data-dir DIR` on a node's host".to_owned(),
@@ -162,14 +183,22 @@ impl Expiry {
             ),
             ExpiryKind::ApiRoot => ("the API root".to_owned(), "run `chancery ca root prepare`".to_owned()),
             ExpiryKind::SuppliedCertificate => (format!("the certificate in {name}"), "replace the file".to_owned()),
-        };
-        format!("{subject} {} at {}: {fix}", if is_expired { "expired" } else { "expires" }, self.at)
+            ExpiryKind::Certificate => (name.clone(), "issue a new one with `chancery ca issue`".to_owned()),
+            ExpiryKind::Entry => (name.clone(), "extend it with `chancery entry update`".to_owned()),
+            ExpiryKind::RoleBinding => (name.clone(), "repeat `chancery role grant`".to_owned()),
+            ExpiryKind::ComplianceException => (name.clone(), "fix its check, or create a new exception".to_owned()),
+            ExpiryKind::KeyDestruction => (name.clone(), "to keep it, run `chancery key restore`".to_owned()),
+            ExpiryKind::NamespaceDestruction => {
+                (name.clone(), "to keep it, run `chancery namespace restore`".to_owned())
+            }
+        }
     }
 }
 
 impl ExpiryKind {
     /// Returns the action that reveals the names of such items.
-    const fn list_action(self) -> Action {
+    #[must_use]
+    pub const fn list_action(self) -> Action {
         match self {
             Self::Operator => Action::ListOperators,
             Self::Agent => Action::ListAgents,
@@ -178,6 +207,12 @@ impl ExpiryKind {
             Self::AttestorRoots => Action::ListAttestors,
             Self::IdentityProviderCa => Action::ListIdentityProviders,
             Self::FederatedBundle => Action::ListRelationships,
+            Self::Certificate => Action::ListCertificates,
+            Self::Entry => Action::ListEntries,
+            Self::RoleBinding => Action::ListBindings,
+            Self::ComplianceException => Action::ListExceptions,
+            Self::KeyDestruction => Action::ListKeys,
+            Self::NamespaceDestruction => Action::GetNamespace,
             Self::LastAdmin | Self::ExternalAuthority | Self::ApiRoot | Self::SuppliedCertificate => {
                 Action::GetClusterStatus
             }
@@ -229,9 +264,52 @@ impl State {
         add(ExpiryKind::ApiRoot, &"", api_root.filter(|at| *at < ca::API_ROOT_NOT_AFTER));
         items.extend(self.certificate_issuers().filter_map(|(name, row)| {
             let (at, warn_from) = (row.active_chain()?.not_after(), self.certificate_issuer_renewal_time(name)?);
-            Some(Expiry { kind: ExpiryKind::CertificateIssuer, at, name: name.to_string(), warn_from, token: None })
+            Some(Expiry { warn_from, ..Expiry::new(ExpiryKind::CertificateIssuer, name.to_string(), at) })
         }));
         items
+    }
+
+    /// Returns the resources of `scope`, or of the cluster, that expire or are destroyed before `end`. That is often
+    /// intended, so [`Self::expiries`] does not warn about them. It takes the first `max` from each index, but may read
+    /// a whole index, so call it on a blocking thread.
+    #[must_use]
+    pub fn resource_expiries(&self, scope: Option<&NamespaceName>, now: Time, end: Time, max: usize) -> Vec<Expiry> {
+        let item = |kind, namespace: Option<&NamespaceName>, at: Time, name: std::fmt::Arguments<'_>| {
+            let is_wanted = at < end && (scope.is_none() || scope == namespace);
+            is_wanted.then(|| Expiry { namespace: namespace.cloned(), ..Expiry::new(kind, name.to_string(), at) })
+        };
+        let indexes = self.indexes();
+        let certificates = self
+            .certificates_by_expiry(scope, Some((now, Serial::MIN)))
+            .take_while(|(_, row)| row.not_after < end)
+            .filter(|(_, row)| row.revocation.is_none() && !self.is_certificate_renewed(row))
+            .filter_map(|(serial, row)| {
+                let subject = row.names.first().map(|name| format!(" ({name})")).unwrap_or_default();
+                let name = format_args!("namespaces/{}/certificates/{}{subject}", row.namespace, serial.to_hex());
+                item(ExpiryKind::Certificate, Some(&row.namespace), row.not_after, name)
+            });
+        let entries = indexes.entry_expiries.iter().skip_while(|(at, ..)| *at <= now).filter_map(|(at, ns, name)| {
+            item(ExpiryKind::Entry, Some(ns), *at, format_args!("namespaces/{ns}/entries/{name}"))
+        });
+        let bindings = indexes.binding_expiries.iter().filter_map(|(at, Binding { principal, role, scope })| {
+            item(ExpiryKind::RoleBinding, scope.namespace(), *at, format_args!("{role} of {principal} in {scope}"))
+        });
+        let keys = indexes.key_destructions.iter().filter_map(|(at, id)| {
+            let (ns, name, _) = self.key_by_id(id)?;
+            item(ExpiryKind::KeyDestruction, Some(ns), *at, format_args!("namespaces/{ns}/keys/{name}"))
+        });
+        let versions = indexes.version_destructions.iter().filter_map(|(at, id, number)| {
+            let (ns, name, _) = self.key_by_id(id)?;
+            item(ExpiryKind::KeyDestruction, Some(ns), *at, format_args!("namespaces/{ns}/keys/{name} v{number}"))
+        });
+        let namespaces = indexes.namespace_destructions.iter().filter_map(|(at, ns)| {
+            item(ExpiryKind::NamespaceDestruction, Some(ns), *at, format_args!("namespaces/{ns}"))
+        });
+        let exceptions = self.exceptions().filter(|(_, row)| now < row.value.expires).filter_map(|(name, row)| {
+            item(ExpiryKind::ComplianceException, None, row.value.expires, format_args!("{name}"))
+        });
+        let expiring = certificates.take(max).chain(entries.take(max)).chain(bindings.take(max)).chain(exceptions);
+        expiring.chain(keys.take(max)).chain(versions.take(max)).chain(namespaces.take(max)).collect()
     }
 
     /// Returns the secret IDs, fixed tokens and SCIM tokens that have not been replaced. A token counts as replaced
@@ -259,7 +337,7 @@ impl State {
                     && kind == ExpiryKind::SecretId
                     && self.has_active_children(id, now);
                 if !is_replaced && !has_served && (row.period().is_none() || warn_from <= now) {
-                    items.push(Expiry { kind, at, name: holder.to_string(), warn_from, token: Some(id) });
+                    items.push(Expiry { warn_from, token: Some(id), ..Expiry::new(kind, holder.to_string(), at) });
                 }
             }
         }

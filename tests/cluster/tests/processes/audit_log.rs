@@ -10,6 +10,7 @@ use proto::audit::v1 as wire;
 use proto::kms::v1 as kms;
 use types::Reason;
 
+use crate::backup_restore::parse_json;
 use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, files_under, wait_until};
 
 /// Number of records in a block (docs/spec/audit.md §5).
@@ -88,6 +89,56 @@ async fn each_request_writes_exactly_one_audit_record() {
     assert_eq!((tail(), tail()), (10, 0));
     send_mixed_requests(&cluster.client_as(&worker, &[1]).await).await;
     assert_eq!(tail(), 7);
+
+    check_key_usage(&cluster, &root, requests + 1).await;
+    check_expiring(&cluster).await;
+}
+
+/// Checks `key usage` and `key rewrap-status` after `rounds` calls of `send_mixed_requests`.
+async fn check_key_usage(cluster: &Cluster, root: &Client, rounds: usize) {
+    let run = |line: &str| cluster.cli(&cluster.root, &line.split(' ').chain(["-o", "json"]).collect::<Vec<_>>());
+    let uses = |line: &str| parse_json(&run(line))["uses"].as_array().expect("is a list").clone();
+    let rows = uses("key usage orders --since yesterday");
+    let [decrypt, encrypt] = rows.as_slice() else { panic!("reads and rotations are not uses: {rows:?}") };
+    assert_eq!(encrypt["principal"], "operators/worker");
+    assert_eq!(encrypt["allowed_count"], rounds);
+    assert_eq!(decrypt["failed_count"], rounds);
+    assert!(uses("key usage orders --during 2020-02").is_empty());
+    assert_eq!(run("key usage mistyped").status.code(), Some(3));
+    assert!(parse_json(&run("key usage orders --limit 1"))["warnings"].to_string().contains("truncated"));
+
+    // A re-encryption is recorded under its source key, but also uses its destination.
+    let name = "namespaces/default/keys/orders".to_owned();
+    let request = kms::EncryptRequest { name, plaintext: b"x".to_vec(), ..Default::default() };
+    let ciphertext = root.crypto().encrypt(request).await.expect("encrypts").ciphertext;
+    let (parent, destination_name) = ("namespaces/default".to_owned(), create_key(root, "archive").await);
+    let request = kms::ReEncryptRequest { parent, ciphertext, destination_name, ..Default::default() };
+    root.crypto().re_encrypt(request).await.expect("re-encrypts");
+    assert_eq!(uses("key usage archive")[0]["action"], "CryptoService.ReEncrypt");
+
+    let old_versions =
+        |since: &str| parse_json(&run(&format!("key rewrap-status --all-namespaces --used-since {since}")));
+    wait_until("the uses to be counted", async || old_versions("1h")[0].is_object()).await;
+    assert!(old_versions("2200-01-01")[0].is_null());
+}
+
+/// Checks that `cluster expiring` keeps to its time range, and to the namespace of a viewer.
+async fn check_expiring(cluster: &Cluster) {
+    let viewer = cluster.enroll("viewer", None).await;
+    let run = |caller, line: &str| cluster.cli(caller, &line.split(' ').chain(["-o", "json"]).collect::<Vec<_>>());
+    parse_json(&run(&cluster.root, "role grant operators/worker viewer --cluster-wide --ttl 1h"));
+    parse_json(&run(&cluster.root, "role grant operators/viewer viewer --ttl 2h"));
+    let kinds = |caller, flags: &str| {
+        let list = parse_json(&run(caller, &format!("cluster expiring {flags}")));
+        let items = list["expiries"].as_array().expect("is a list").iter();
+        items.map(|item| item["kind"].as_str().expect("is text")).collect::<Vec<_>>().join(" ")
+    };
+    wait_until("the bindings", async || kinds(&cluster.root, "--within 3h") == "role_binding role_binding").await;
+    assert!(kinds(&cluster.root, "--within 400d").contains("last_admin"));
+    assert_eq!(kinds(&viewer, "--within 400d --namespace default"), "role_binding");
+    for line in ["cluster expiring", "key usage orders", "audit search --namespace default"] {
+        assert_eq!(run(&viewer, line).status.code(), Some(4), "{line}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -137,6 +137,13 @@ fn init_creates_a_node_with_a_backup_or_leaves_nothing() {
     };
     assert!(stderr(&run(&["init"])).contains("pass --trust-domain and --seal-passphrase-file"));
     assert!(stderr(&init("short", "too short")).contains("at least 12 characters"));
+    // A port that is in use is reported before the passphrase is read.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("binds");
+    let port = listener.local_addr().expect("is bound").port().to_string();
+    let mut blocked = command();
+    blocked.args(["init", "--port", &port, "--trust-domain", "example.org", "--seal-passphrase-file", "missing"]);
+    let blocked = blocked.env("HOME", &home).env_remove("XDG_CONFIG_HOME").env_remove("XDG_DATA_HOME").output();
+    assert!(stderr(&blocked.expect("runs")).contains("choose other ports with --port"));
     assert_eq!(home.read_dir().expect("lists").count(), 0);
 
     let created = parse_json(&init("long", "correct horse battery"));

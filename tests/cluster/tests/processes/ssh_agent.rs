@@ -104,6 +104,7 @@ async fn unlocked_key_needs_no_passphrase_until_it_is_locked_or_expires() {
     write_private_file(agent.dir.join("alice.pub"), &public_key);
     agent.enroll(&cluster);
 
+    agent.assert_fails("auth whoami", "chancery auth operator key unlock");
     agent.run_ok(command(), "auth operator key unlock --passphrase-file passphrase");
     assert!(agent.run_ok(command(), "auth whoami").contains("operators/alice"));
     agent.run_ok(command(), "auth operator key lock");

@@ -49,7 +49,10 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
     let dir = CredentialsDir::create(context.credentials_dir()?)?;
     if dir.has_key() {
         let message = format!("`{}` holds an operator key, and cannot also hold a login", dir.path().display());
-        return Err(Failure::new(Exit::Conflict, message).hint("--credentials DIR, with a new directory for the login"));
+        return Err(Failure::new(Exit::Conflict, message).hint(
+            "`chancery auth operator key unlock`, to type the key's passphrase only once; for single sign-on, \
+             --credentials DIR with a new directory",
+        ));
     }
     let anonymous = Client::connect(config.clone()).await?;
     let options = anonymous.tokens().login_options(GetLoginOptionsRequest {}).await?;

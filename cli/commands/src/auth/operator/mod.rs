@@ -204,6 +204,10 @@ fn unlock(ttl: Millis, context: &Context) -> Result<(), Failure> {
     }
     let credentials_dir = open_with_key_file(context)?;
     let dir = credentials_dir.path().display().to_string();
+    if std::env::var_os("SSH_AUTH_SOCK").is_none() {
+        // Say so before asking for the passphrase.
+        return Err(SshAgentError::NotRunning.into());
+    }
     let key = SshAgentKey::add(&credentials_dir.read_key(&|| context.key_passphrase())?, &dir, ttl)?;
     credentials_dir.write_ssh_public_key(&key)?;
     context.print_as(&json!({ "credentials_dir": dir }), &format!("unlocked the key in {dir} for {ttl}"))

@@ -9,7 +9,8 @@ use std::path::PathBuf;
 
 use chancery_client::Client;
 use clap::Args;
-use cli_common::input::values::{TimeArg, parse_duration, parse_past_time};
+use cli_common::input::times::{TimeArg, parse_past_time};
+use cli_common::input::values::parse_duration;
 use cli_common::output::{note, printable};
 use cli_common::{Context, Exit, Failure, cluster_time};
 use detect::{Config, Replay};
@@ -24,7 +25,7 @@ use super::validate::read_rules;
 /// Arguments of `security replay`.
 #[derive(Args, Debug)]
 pub(crate) struct ReplayArgs {
-    /// Replay the audit records since this time (RFC 3339) or age (30d), with the current rules and settings
+    /// Replay the audit records since this time (yesterday, 2026-12-30 or 30d), with the current rules and settings
     #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     since: TimeArg,
     /// Run only this rule

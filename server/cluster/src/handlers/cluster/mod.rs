@@ -1,6 +1,7 @@
 //! `ClusterService`: cluster status, nodes, join tokens, the trust document and `WhoAmI`. `Init` is in `init.rs`.
 
 pub(crate) mod backups;
+mod expiries;
 pub(crate) mod init;
 pub(crate) mod join_tokens;
 pub(crate) mod maintenance;
@@ -13,17 +14,15 @@ use chancery_client::Address;
 use kernel::common::resource_name;
 use kernel::node::unsealed::{StateView, effective_time};
 use kernel::pipeline::authn::{Caller, Credentials};
-use kernel::pipeline::authz::authorize;
 use kernel::pipeline::join_tokens::{authenticate_join_token, parse_join_token};
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::{Consistency, Query};
-use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::{principals, time};
 use proto::cluster::v1 as wire;
 use raft::Members;
-use state::{Command, Expiry, ExpiryKind, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
+use state::{Command, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
 use transport::join_token::{JoinToken, TokenKind};
 use types::{AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
 
@@ -305,27 +304,13 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
                 .clock_offset()
                 .and_then(|offset| time::timestamp(offset.wall_at(context.state.time()))),
             recovered_operators: recovered_admins(&context.state),
-            expiry_warnings: expiry_warnings(context, &probes).await?,
+            expiry_warnings: expiries::warnings(context, &probes).await?,
             warnings,
             recovery_start_time: context.state.unfinished_recovery().and_then(|row| time::timestamp(row.started)),
             peer_unseal_enabled: context.state.peer_unseal().is_some_and(|row| row.enabled),
         };
         Ok((response, Detail::new()))
     }
-}
-
-/// Returns the warnings about what a person must renew, including the certificates in each node's configuration.
-async fn expiry_warnings(context: &query::QueryContext<'_>, probes: &[NodeProbe<'_>]) -> Result<Vec<String>, Refusal> {
-    let (state, now) = (context.state.clone(), context.unsealed.now());
-    let items = tokio::task::spawn_blocking(move || state.expiries(now)).await;
-    let mut items = items.map_err(kernel::common::errors::log_internal)?;
-    for probe in probes {
-        items.extend(probe.hello.iter().flat_map(|hello| &hello.certificate_expiries).map(|(setting, at)| {
-            Expiry::new(ExpiryKind::SuppliedCertificate, format!("`{setting}` of {}", probe.id), types::Time(*at))
-        }));
-    }
-    let may = |action| authorize(context.unsealed, &context.state, context.caller, action, &Target::Cluster).is_ok();
-    Ok(Expiry::warnings(items, now, may))
 }
 
 /// Returns the admins whose only authority comes from break-glass recovery, up to a display limit.

@@ -426,7 +426,7 @@ fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(
         | Role::PartialUnmasker => (true, true),
         Role::EntryAdmin => (false, true),
         Role::Auditor | Role::Deliverer | Role::PolicyAdmin | Role::SubjectUser | Role::SubjectAdmin => (false, false),
-        Role::CertificateRequester | Role::CertificateAdmin | Role::KmipClient => (false, false),
+        Role::CertificateRequester | Role::CertificateAdmin | Role::KmipClient | Role::Viewer => (false, false),
     };
     state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     let too_narrow = |what: &str| {

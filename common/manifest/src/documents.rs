@@ -207,7 +207,7 @@ fn read(file: &File) -> Result<Vec<yaml::Document>, Problem> {
     }
 }
 
-fn check_field(kind: &Kind, name: &str, value: &Value) -> Result<(), String> {
+pub(crate) fn check_field(kind: &Kind, name: &str, value: &Value) -> Result<(), String> {
     let is_known = kind.has_field(name) || kind.id_fields().contains(&name);
     let is_secret = !is_known && kind.message.get_field_by_name(name).is_some_and(|field| kind::is_secret(&field));
     let has_key = |text: &str| text.split("PRIVATE KEY-----").skip(1).any(|rest| rest.starts_with(char::is_whitespace));

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
-use prost::Message as _;
 use prost_reflect::DynamicMessage;
 use serde_json::json;
 use types::limits::PAGE_SIZE_MAX;
@@ -11,6 +10,7 @@ use types::{Action, Reason, Refusal};
 
 use crate::codec::{self, Fields};
 use crate::kind::{self, Id, Kind, Naming, Status};
+use crate::step::Step;
 
 /// A cluster, as its caller may read it.
 pub trait Cluster: Sync {
@@ -26,6 +26,14 @@ pub(crate) struct Resource {
     /// Everything that the API reports.
     pub(crate) message: Fields,
     pub(crate) status: Status,
+}
+
+impl Resource {
+    pub(crate) fn new(kind: &Kind, message: &Fields) -> Self {
+        let mut fields = kind.normalize(message, &kind.id(message));
+        (kind.after_read)(&mut fields, message);
+        Self { fields, message: message.clone(), status: (kind.status)(message) }
+    }
 }
 
 /// The resources of one kind in one namespace, or in the cluster itself.
@@ -55,10 +63,7 @@ pub(crate) async fn list(cluster: &dyn Cluster, kind: &Kind, namespace: Option<&
             let id = kind.id(message);
             // The cluster's list of role bindings includes those of every namespace.
             if id.namespace.as_deref() == namespace {
-                let mut fields = kind.normalize(message, &id);
-                (kind.after_read)(&mut fields, message);
-                let status = (kind.status)(message);
-                listing.resources.insert(id, Resource { fields, message: message.clone(), status });
+                listing.resources.insert(id, Resource::new(kind, message));
                 codec::text(&response, "etag").clone_into(&mut listing.etag);
             }
         }
@@ -70,11 +75,10 @@ pub(crate) async fn list(cluster: &dyn Cluster, kind: &Kind, namespace: Option<&
 }
 
 /// Calls a read with those of `values` that its request has.
-pub(crate) async fn read(cluster: &dyn Cluster, action: Action, mut values: Fields) -> Result<Fields, Refusal> {
+pub(crate) async fn read(cluster: &dyn Cluster, action: Action, values: Fields) -> Result<Fields, Refusal> {
     let internal = |problem: String| Refusal::new(Reason::Internal, format!("{}: {problem}", action.as_str()));
     let method = proto::descriptors::method(action.as_str()).ok_or_else(|| internal("unknown RPC".to_owned()))?;
-    values.retain(|name, _| method.input().get_field_by_name(name).is_some());
-    let request = codec::to_message(&method.input(), &values).map_err(internal)?.encode_to_vec();
+    let request = Step::call(action, values).map_err(internal)?.request;
     let response = cluster.call(action, request).await?;
     let response = DynamicMessage::decode(method.output(), response.as_slice());
     response.map(|message| codec::from_message(&message)).map_err(|error| internal(error.to_string()))

@@ -1,5 +1,6 @@
 //! Builds the requests that make edits. Equal edits always give equal bytes, because an approval covers their hash.
 
+use prost::Message as _;
 use serde_json::{Value, json};
 use types::Action;
 use types::limits::{ENTRY_BATCH_AUDIT_BYTES_MAX, ENTRY_BATCH_BYTES_MAX, ENTRY_BATCH_MAX};
@@ -22,6 +23,16 @@ pub struct Step {
 }
 
 impl Step {
+    /// Builds a call of `action` with those of `values` that its request has.
+    ///
+    /// # Errors
+    /// Fails if a value does not fit its field.
+    pub fn call(action: Action, mut values: serde_json::Map<String, Value>) -> Result<Self, String> {
+        let input = proto::descriptors::method(action.as_str()).ok_or("unknown RPC")?.input();
+        values.retain(|name, _| input.get_field_by_name(name).is_some());
+        Ok(Self { action, request: codec::to_message(&input, &values)?.encode_to_vec() })
+    }
+
     /// Returns the request to send, with its idempotency key.
     #[must_use]
     pub fn with_request_id(&self, id: &str) -> Vec<u8> {
@@ -97,7 +108,7 @@ pub(crate) fn method(kind: &Kind, operation: Operation) -> &Method {
 }
 
 /// Collects every value that a request for this edit could need, and puts each where the request has a field for it.
-fn request(kind: &Kind, edit: &Edit) -> Fields {
+pub(crate) fn request(kind: &Kind, edit: &Edit) -> Fields {
     let (method, empty) = (method(kind, edit.operation()), Fields::new());
     let (body_field, old) = (method.body(&kind.message), edit.old.as_ref().map_or(&empty, |old| &old.message));
     let mut values = edit.new.clone().unwrap_or_default();

@@ -22,7 +22,7 @@ from harness.browser import DESKTOP, PHONE, SCREENSHOTS, Tab, chromium
 from harness.cluster import Cluster, spiffe_id
 from harness.company import CANARY, DNS_SUFFIX, Company
 from harness.keycloak import LOGIN_CLIENT, PASSWORD, Keycloak
-from harness.mesh import shop_id
+from harness.mesh import IdentityProvider, shop_id
 from harness.process import CommandFailed, free_port, run, step, wait_for
 
 KEY_COUNT = int(os.environ.get("CONSOLE_KEYS", 3000))
@@ -169,6 +169,7 @@ class AllPages(ConsoleTest):
             ("responses", "responses", "quarantine"),
             ("response-undo", f"responses/{incident}/undo", "regains its access"),
             ("graph", "graph", "shop/inventory"),
+            ("metrics", "metrics", "Time to detect"),
             ("rules", "rules", "T1486"),
             ("keys", "keys?ns=shop", "data=pci"),
             ("keys-empty", "keys?ns=shop&q=nothing", "No matches"),
@@ -186,7 +187,7 @@ class AllPages(ConsoleTest):
             ("certificate", f"certificates/shop/{serial}", "operators/root"),
             ("certificate-revoke", f"certificates/shop/{serial}/revoke", f"www.{DNS_SUFFIX}"),
             ("certificate-profiles", "certificates/profiles?ns=shop", DNS_SUFFIX),
-            ("acme-accounts", "certificates/acme-accounts?ns=shop", "Valid"),
+            ("acme-accounts", "resources/acme-accounts?ns=shop", "Valid"),
             ("certificate-issuers", "certificate-issuers", "chancery ca issuer renew legacy"),
             ("roles", "roles?ns=shop", "key-user"),
             ("role-grant-cluster", "roles/grant?scope=cluster", "--cluster-wide"),
@@ -205,7 +206,20 @@ class AllPages(ConsoleTest):
             ("subjects", "subjects?ns=shop", "No legal holds"),
             ("audit", "audit?ns=shop", "Allowed"),
             ("audit-record", f"audit/{record}", "Verified"),
+            ("key-try", "keys/shop/sessions/try", "Plaintext"),
+            ("workload-form", "identities/new?ns=shop", "Selectors"),
+            ("certificate-form", "certificates/new?ns=shop", "Key type"),
+            ("resources", "resources", "Login roles"),
+            ("agent", "resources/agents/view?name=agents/orders", "Enrolled"),
+            ("agent-ban", "resources/agents/ban?name=agents/orders", "chancery agent ban orders"),
+            ("policy-edit", "resources/policies/edit?name=namespaces/shop/policies/cards", "Review changes"),
         ]
+        routes = re.findall(r'(?:\.route\(|PATH: &str = )"/console/([^"]*)"', console_source())
+        paths = [path.partition("?")[0] for _, path, _ in pages]
+        opens = lambda route: any(re.fullmatch(re.sub("{[^*]*?}", "[^/]+", route), path) for path in paths)
+        # `Approvals` checks the pages of a request, which exists only while approvals are on.
+        unchecked = {"approvals/{id}", "approvals/{id}/delete", "assets/{name}", "{*rest}"}
+        self.assertEqual({route for route in routes if not opens(route)}, unchecked, "add the new page to this test")
         tab = self.new_tab()
         for name, path, text in pages:
             with self.subTest(page=name):
@@ -241,11 +255,42 @@ class AllPages(ConsoleTest):
         ):
             tab.page.locator(edge % (kind, shop_id(caller), target)).wait_for(state="attached")
         tab.page.locator(f'.node.contained[data-name="{shop_id("image-resizer")}"]').wait_for()
-        tab.open("")
+        tab.click("Security metrics")
         metrics = tab.page.locator(".metrics > div")
         self.assertEqual(metrics.count(), 7)
         for label in ("Time to detect", "Time to respond", "Events monitored", "Coverage", "Access violations"):
             self.assertRegex(metrics.filter(has_text=label).locator(".value").inner_text(), r"^\d", label)
+
+    def test_overview_says_what_the_cluster_survives_and_what_needs_attention(self):
+        tab = self.new_tab()
+        tab.wait_for_text("Any 1 of the 3 voters can fail")
+        self.assert_shows(tab, "cannot survive the loss of site", "chancery ca issuer renew legacy")
+        self.assertIn("Critical", tab.column("Needs attention"))
+        self.assertIn(f"wiki.{DNS_SUFFIX}", str(tab.column("Expiring next", 2)))
+        self.assertNotRegex(tab.text(), "No data|stops signing")
+        tab.click("24h")
+        self.assert_shows(tab, "in the last 24h")
+        self.assertGreater(chart_totals(tab)["X.509-SVIDs"], 0)
+
+    def test_key_page_says_who_can_use_the_key_and_who_did(self):
+        name, tab = self.add_key("ledger"), self.new_tab()
+        service = spiffe_id(f"login/{name}")
+        cluster.cli("auth", "login-role", "create", name, "--role-id", name)
+        cluster.cli("role", "grant", service, "key-user", "--key", name)
+        for node in cluster.nodes:
+            cluster.cli("encrypt", name, "--armor", node=node)
+        cluster.cli("key", "rotate", name)
+        cluster.cli("key", "update", name, "--min-version", "2", "--force")
+        tab.open(f"keys/default/{name}")
+        self.assertIn(service, tab.column("Access"))
+        self.assertNotIn("not complete", tab.text())
+        self.assertEqual([each.splitlines()[0] for each in tab.column("Versions", 1)], ["Enabled", "Below minimum"])
+        wait_for("the calls on all nodes", lambda: tab.column("Callers", 2) == ["3"])
+        self.assertEqual(tab.column("Callers"), ["operators/root"])
+        self.assertIn("operators/root", shell(cluster, tab.page.locator(".command code").inner_text()))
+        self.check_page(tab, "key-below-minimum")
+        tab.click("operators/root")
+        self.assert_shows(tab, "Audit log", "Encrypt")
 
     def test_checks_notice_planted_faults(self):
         tab = self.new_tab()
@@ -308,6 +353,27 @@ class Approvals(ConsoleTest):
         shop.approve(request, "root")
         tab.submit("Grant role")
         self.assert_shows(tab, f"Granted key-admin in namespaces/shop to {principal}.")
+
+    def test_edit_and_revocation_wait_for_approval(self):
+        name, user, tab = self.add_key("guarded"), self.add_operator("leaver", "default", "key-admin"), self.new_tab()
+        self.enterContext(shop.approval_rules())
+
+        def approve_and_submit(button):
+            self.assertEqual(tab.submit(button).status, 202)
+            for admin in ("bob", "root"):
+                shop.approve(REQUEST.search(tab.text())[1], admin)
+            self.assertEqual(tab.submit(button).status, 200)
+
+        tab.open(f"keys/default/{name}")
+        tab.click("Edit")
+        tab.submit("Review changes", {"Labels": "a: 1\nb: 2\nc: 3"})
+        approve_and_submit("Save changes")
+        self.assertEqual(cluster.json("key", "describe", name)["labels"], {"a": "1", "b": "2", "c": "3"})
+        tab.open(f"roles?q={user}")
+        tab.click("Revoke")
+        approve_and_submit("Revoke role")
+        self.assertNotIn(user, cluster.cli("role", "list"))
+        self.assert_audited("operators/root", "RevokeRole")
 
     def test_admin_cannot_use_a_key(self):
         self.enterContext(shop.approval_rules())
@@ -565,7 +631,8 @@ class EverydayJobs(ConsoleTest):
         self.assertEqual(cluster.json("key", "describe", "releases")["labels"], {"env": "EU prod", "team": "pay"})
         tab.submit("Create key", {"Name": "cards", "Algorithm": "aes-256-gcm"})
         tab.click("Try it")
-        self.assertEqual(tab.submit("Encrypt", {"Plaintext": secret}).headers["cache-control"], "no-store")
+        response = tab.submit("Encrypt", {"Plaintext": secret, "Context": "tenant=acme corp\norder=42"})
+        self.assertEqual(response.headers["cache-control"], "no-store")
         self.assertNotIn(secret, source(tab))
         cluster.write("ciphertext.txt", tab.page.get_by_label("Ciphertext").input_value())
         self.assertEqual(shell(cluster, command(tab, 1)), secret)
@@ -574,6 +641,7 @@ class EverydayJobs(ConsoleTest):
         self.assert_shows(tab, f"{secret} {HOSTILE}")
         self.assert_not_recorded("Decrypt", secret)
         self.check_page(tab, "key-try-encrypt")
+        self.assertEqual(tab.submit("Decrypt", {"Original context": "tenant=other"}).status, 422)
         self.assertEqual(tab.submit("Decrypt", {"Ciphertext": "hello"}).status, 422)
 
         tab.open("keys/default/releases/try")
@@ -587,6 +655,8 @@ class EverydayJobs(ConsoleTest):
         self.assertEqual(tab.submit("Verify", {"Signed message": "v1.0"}).status, 422)
         tab.open("")
         self.assertNotIn("Get started", tab.text())
+        expected = {"Encrypt or sign": 4, "Decrypt or verify": 4, "Refused": 2}
+        wait_for("the operations in the chart", lambda: expected.items() <= chart_totals(tab).items())
 
     def test_issue_a_certificate(self):
         tab, cluster, openssl = self.tab, self.cluster, tools.require("openssl")
@@ -611,6 +681,8 @@ class EverydayJobs(ConsoleTest):
         tab.page.reload()
         self.assertNotIn("PRIVATE KEY", source(tab))
         self.assertEqual(len(cluster.json("ca", "certificate", "list")), 2)
+        tab.open("")
+        wait_for("the certificates in the chart", lambda: chart_totals(tab)["Certificates"] == 2)
 
     def test_register_a_workload_and_learn_why_it_is_denied(self):
         tab, cluster = self.tab, self.cluster
@@ -898,6 +970,144 @@ class NodeLoss(ConsoleTest):
         other.wait_for_text("All nodes are healthy")
 
 
+class Resources(ConsoleTest):
+    """Each test starts with a cluster of one node that has every kind of resource that a manifest can declare."""
+
+    def setUp(self):
+        EverydayJobs.setUp(self)
+        jwks = IdentityProvider(self.cluster, "corp").jwks.read_text()
+        text = (tools.REPOSITORY / "server/app/tests/every-kind.yaml").read_text().replace("$JWKS", jwks)
+        self.manifest = self.cluster.write("all.yaml", text)
+        self.cluster.cli("apply", self.manifest)
+
+    def cli(self, line):
+        return self.cluster.json(*shlex.split(line), "--namespace", "pay")
+
+    def follow(self, path, *controls):
+        self.tab.open(path)
+        for control in controls:
+            self.tab.click(control)
+
+    def save(self, fields):
+        self.tab.submit("Review changes", fields)
+        self.assert_shows(self.tab, "Not saved yet")
+        self.tab.submit("Save changes")
+        self.assert_shows(self.tab, "Updated ")
+
+    def test_every_kind_has_working_pages(self):
+        tab, cluster = self.tab, self.cluster
+        cluster.add_operator("ann", "auditor")
+        cluster.add_agent("host-1")
+        self.cli("privacy hold create case-17 --reason litigation")
+        self.cli("security canary create bait")
+        self.cli("ca profile update web --acme --dns-suffix pay.example")
+        self.cli("ca acme-key create --profile web")
+        cluster.cli("security", "window", "create", "move", "--subject", "operators/ann", "--duration", "1h")
+        cluster.cli("security", "risk", "set", "users/corp/al", "high")
+        cluster.cli("cluster", "token", "create", "--for", "agent", "--agent", "host-2")
+        token = cluster.cli("auth", "identity-provider", "create-scim-token", "corp").strip()
+        for collection, body in (("Users", {"userName": "al"}), ("Groups", {"displayName": "Sales"})):
+            url, headers = f"{tab.origin}/scim/v2/corp/{collection}", {"Authorization": f"Bearer {token}"}
+            self.assertEqual(tab.context.request.post(url, data=body, headers=headers).status, 201)
+
+        tab.open("resources?ns=pay")
+        pending = ["keys/pay/cards", "policies?ns=pay", "roles?ns=pay&q=team", "rules?q=random", *linked_paths(tab)]
+        seen, removals = set(), []
+        while pending:
+            path = pending.pop(0)
+            if (page := path.partition("?")[0]) in seen:
+                continue
+            seen.add(page)
+            with self.subTest(path=path):
+                self.assertEqual(tab.open(path).status, 200)
+                self.assertEqual(tab.page.get_by_role("alert").all_inner_texts(), [])
+                pending += [each for each in linked_paths(tab) if each.startswith("resources/")]
+                if page.startswith("resources/"):
+                    self.check_page(tab, page.replace("/", "-"))
+                if "Review changes" in tab.text():
+                    tab.submit("Review changes")
+                    self.assert_shows(tab, "There was nothing to change")
+                elif "What this does" in tab.text():
+                    shell(cluster, f"{command(tab)} --dry-run")
+                    removals.append(path)
+        # The first token may be the session's. An identity provider takes other resources with it.
+        removals = [path for path in removals if not path.startswith("resources/tokens/")]
+        self.assertGreaterEqual(len(removals), 20)
+        for path in sorted(removals, key=lambda path: "identity-providers" in path):
+            with self.subTest(removal=path):
+                tab.open(path)
+                name = re.search(r"Type (\S+) to confirm", tab.text())
+                tab.submit(tab.page.locator("button.danger").inner_text(), {"Name": name[1]} if name else {})
+                self.assertEqual(tab.page.get_by_role("status").count(), 1, tab.text())
+                if "/delete?" in path:
+                    self.assertEqual(tab.open(path).status, 404)
+
+    def test_edits_change_only_the_edited_field(self):
+        forbid = 'forbid (principal, action == Action::"Verify", resource);'
+        edits = (
+            ("keys/pay/cards", (), "Rotation period", "30d", "rotation_period: 90d"),
+            ("identities?ns=pay", ("api",), "SVID lifetime", "3h", "svid_ttl: 2h"),
+            ("certificates/profiles?ns=pay", ("web",), "IP ranges", "192.0.2.2", "ip_ranges: [192.0.2.1]"),
+            ("resources/login-roles", ("app",), "Allowed IP ranges", "10.0.0.2", "allowed_ip_ranges: [10.0.0.1]"),
+            ("resources/aliases?ns=pay", ("current",), "Key", "old", "key: cards"),
+            ("resources/namespaces", ("pay",), "Max keys", "20", "max_keys: 10"),
+            ("resources/groups", ("team",), "Description", "Billing", "description: Payments"),
+            ("resources/security-settings", (), "Deferred audit sync", "false", "deferred_audit_sync: true"),
+            ("roles?ns=pay", ("key-user",), "Budget", "{items: 7, period: 1h}", "budget: {items: 9, period: 1d}"),
+            ("policies?ns=pay", (), "Text", forbid, f"text: '{forbid.replace('Verify', 'Sign')}'"),
+        )
+        expected = self.manifest.read_text()
+        for path, controls, label, value, declared in edits:
+            self.follow(path, *controls, "Edit")
+            self.save({label: value})
+            expected = expected.replace(declared, re.sub(r"(: ['\[]?).*?(['\]]?)$", rf"\g<1>{value}\2", declared))
+        self.assertEqual(self.cluster.json("apply", self.cluster.write("all.yaml", expected))["changes"], [])
+
+        self.follow("policies?ns=pay", "Edit")
+        # The session of a login link must not grant more through a policy than through a role.
+        self.assertEqual(self.tab.submit("Review changes", {"Text": forbid.replace("forbid", "permit")}).status, 422)
+
+    def test_concurrent_change_is_not_lost(self):
+        tab = self.tab
+        self.follow("identities?ns=pay", "api", "Edit")
+        tab.submit("Review changes", {"Hint": HOSTILE})
+        self.check_page(tab, "edit-review")
+        self.cli("entry update api --label managed-by=spire")
+        self.assertEqual(tab.submit("Save changes").status, 422)
+        self.check_page(tab, "edit-conflict")
+        self.save({"Hint": HOSTILE})
+        entry = self.cli("entry describe api")
+        self.assertEqual((entry["hint"], entry["labels"]), (HOSTILE, {"managed-by": "spire"}))
+        tab.click("Delete")
+        self.assert_shows(tab, "Managed by spire", HOSTILE)
+        self.cli("entry update api --hint other")
+        self.assertEqual(tab.submit("Delete entry").status, 422)
+        tab.submit("Delete entry")
+        self.assertRaises(CommandFailed, self.cli, "entry describe api")
+
+    def test_destroy_and_restore_a_key(self):
+        tab, is_scheduled = self.tab, lambda: "scheduled_destroy_time" in self.cli("key describe token")
+        self.follow("keys/pay/token", "Disable", "Disable key", "Destroy")
+        self.assertEqual(tab.submit("Destroy key", {"Name": "cards"}).status, 422)
+        self.check_page(tab, "key-destroy")
+        tab.submit("Destroy key", {"Name": "token"})
+        self.assertTrue(is_scheduled(), tab.text())
+        self.follow("keys/pay/token", "Restore", "Restore key")
+        self.assertFalse(is_scheduled())
+
+    def test_find_an_approle_and_revoke_its_secret_id(self):
+        tab, secret = self.tab, self.cluster.cli("auth", "login-role", "create-secret-id", "app").strip()
+        tab.open("identities/workload?workload=app")
+        self.assert_shows(tab, "Registered as login role app")
+        self.check_page(tab, "workload-login-role")
+        self.follow("identities/workload?workload=app", "Login role", "Tokens")
+        (token,) = tab.column("Tokens")
+        for control in (token, "Revoke", "Revoke token"):
+            self.assertNotIn(secret, source(tab))
+            tab.click(control)
+        self.assertNotIn(token, self.cluster.cli("auth", "token", "list"))
+
+
 class SingleSignOn(ConsoleTest):
     def test_login_returns_to_the_requested_page(self):
         keycloak = Keycloak(cluster)
@@ -979,7 +1189,9 @@ class Tenant(ConsoleTest):
         record = cluster.json("security", "finding", "describe", incident)["evidence"][0]["record"]
         lists = [f"{area}?ns=shop" for area in "keys identities policies graph findings responses audit".split()]
         lists += ["roles?ns=shop", f"identities/workload?workload={shop_id('orders')}", "keys/shop/sessions/try"]
-        lists += [f"certificates{page}?ns=shop" for page in ("", "/new", "/profiles", "/acme-accounts")]
+        lists += [f"certificates{page}?ns=shop" for page in ("", "/new", "/profiles")]
+        lists += ["resources/acme-accounts?ns=shop", "resources/tokens", "resources/canaries"]
+        lists += [f"resources/keys/{page}?name=namespaces/shop/keys/cards" for page in ("view", "edit", "destroy")]
         serial = shop.cli("ca", "certificate", "list")[1]["serial"]
         lists += ["certificate-issuers", f"certificates/shop/{serial}"]
         lists += ["policies/access?resource=namespaces/shop/keys/cards"]
@@ -1023,6 +1235,22 @@ def decrypt_access(tab):
         if not tab.page.get_by_role("link", name="Next", exact=True).count():
             return found
         tab.click("Next")
+
+
+def chart_totals(tab):
+    """The total of each series in the overview's charts."""
+    items = (text.rsplit(None, 1) for text in tab.page.locator(".legend li").all_inner_texts())
+    return {name: int(total.replace(",", "")) for name, total in items}
+
+
+def console_source():
+    return "".join(path.read_text() for path in (tools.REPOSITORY / "server/console/src/pages").rglob("*.rs"))
+
+
+def linked_paths(tab):
+    """The paths to which the page links, without the sidebar."""
+    found = tab.page.eval_on_selector_all("main a[href^='/']", "all => all.map((link) => link.href)")
+    return [link.partition(tab.home)[2] for link in found]
 
 
 def csrf_token(tab):

@@ -84,12 +84,30 @@ impl Context {
 
     /// Returns a parameter exactly as it was sent.
     pub(crate) fn raw_param(&self, name: &str) -> &str {
-        self.params.get(name).map_or("", String::as_str)
+        self.optional_param(name).unwrap_or_default()
+    }
+
+    /// Returns a parameter exactly as it was sent, if it was.
+    pub(crate) fn optional_param(&self, name: &str) -> Option<&str> {
+        self.params.get(name).map(String::as_str)
     }
 
     /// Returns the lines of a parameter that are not empty.
     pub(crate) fn lines(&self, name: &str) -> Vec<String> {
         self.param(name).lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Parses a parameter that has one `name=value` pair on each line, for a call of `action`.
+    pub(crate) fn pairs(&self, name: &str, action: Action) -> Result<BTreeMap<String, String>, Failure> {
+        let mut pairs = BTreeMap::new();
+        for line in self.lines(name) {
+            let invalid = || Failure::invalid(action, format!("`{line}` is not a pair: use name=value"));
+            let (name, value) = line.split_once('=').ok_or_else(invalid)?;
+            if pairs.insert(name.to_owned(), value.to_owned()).is_some() {
+                return Err(Failure::invalid(action, format!("`{name}` is given twice")));
+            }
+        }
+        Ok(pairs)
     }
 
     /// Parses an optional duration, such as `90d`, for a call of `action`.

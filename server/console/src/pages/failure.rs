@@ -71,7 +71,7 @@ impl Failure {
                 let advice = if command.is_some() {
                     "Nothing has changed yet. Once the request is approved, submit this form again."
                 } else {
-                    "Nothing has changed. An admin can request the approval by running the form's command."
+                    "Nothing has changed. An admin can request the approval by making this change with the CLI."
                 };
                 let mut parts = vec![notice(Tone::Info, "This change needs approval", advice)];
                 parts.extend(command.map(Part::Command));
@@ -79,6 +79,10 @@ impl Failure {
             }
             Reason::PropagationPending | Reason::ProtectionPending => {
                 vec![notice(Tone::Info, "The change is committed", "Submit again to wait until it is complete.")]
+            }
+            _ if self.refusal.cause() == Some(Cause::EtagMismatch) => {
+                let text = "Your change was not made. Check the resource, and submit the form again.";
+                vec![Part::alert(Tone::Warning, "The resource was changed in the meantime", text.to_owned())]
             }
             _ if self.is_transient() => vec![notice(Tone::Bad, "Temporarily unavailable", "Try again in a moment.")],
             _ => vec![notice(Tone::Bad, "The request failed", "")],

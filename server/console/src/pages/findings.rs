@@ -94,7 +94,7 @@ pub(crate) fn href(name: &str) -> String {
     format!("{}/{}", FINDINGS.path, short_name(name))
 }
 
-pub(crate) fn table(findings: &[Finding]) -> Part {
+fn table(findings: &[Finding]) -> Part {
     let rows = findings.iter().map(|finding| {
         [
             severity(&finding.severity),
@@ -109,7 +109,7 @@ pub(crate) fn table(findings: &[Finding]) -> Part {
 }
 
 /// Returns the empty state of a list of open findings.
-pub(crate) fn none_open() -> Part {
+fn none_open() -> Part {
     Part::empty("No open findings", "Suspicious use of keys, identities and services appears here.", "")
 }
 

@@ -2,12 +2,14 @@
 
 use axum::response::Response;
 use proto::security::v1::{GetServiceGraphRequest, ServiceEdge, ServiceGraph};
+use types::Action;
 
-use super::context::Context;
+use super::context::{Context, url};
 use super::layout::Page;
-use super::navigation::{GRAPH, parent};
+use super::navigation::{AUDIT, GRAPH, parent};
+use super::paging::PAGE_SIZE;
 use super::view::diagram::Diagram;
-use super::view::{Cell, Field, Form, Part, Section, Tone, grouped};
+use super::view::{Cell, Field, Form, Part, Section, Tone, grouped, short_name};
 
 /// The number of edges to load. A search needs as many as the API returns.
 const EDGES_SHOWN: i32 = 200;
@@ -16,7 +18,8 @@ const EDGES_SEARCHED: i32 = 1_000;
 pub(crate) async fn show(context: Context) -> Response {
     let search = context.param("q");
     let max_edges = if search.is_empty() { EDGES_SHOWN } else { EDGES_SEARCHED };
-    let request = GetServiceGraphRequest { parent: parent(&GRAPH.namespace(&context)), max_edges };
+    let request =
+        GetServiceGraphRequest { parent: parent(&GRAPH.namespace(&context)), max_edges, target: String::new() };
     let (switcher, graph) = futures::join!(GRAPH.switcher(&context, "All namespaces"), context.call(request));
     let (diagram, table) = match graph {
         Ok(graph) => parts(graph, search),
@@ -54,6 +57,37 @@ fn parts(mut graph: ServiceGraph, search: &str) -> (Vec<Part>, Vec<Part>) {
     let headers = ["Caller", "Target", "Status", "Allowed", "Denied", "Last seen"];
     table.push(Part::table("Connections", headers, graph.edges.iter().map(row)));
     (drawing, table)
+}
+
+/// Lists the callers of `key`, if the user may read the graph of its namespace.
+pub(crate) async fn key_callers(context: &Context, namespace: &str, key: &str) -> Option<Section> {
+    if !context.access.allows(Action::GetServiceGraph, namespace) {
+        return None;
+    }
+    let request = GetServiceGraphRequest { parent: parent(namespace), max_edges: PAGE_SIZE, target: key.to_owned() };
+    let records = |caller: &str| url(AUDIT.path, &[("ns", namespace), ("resource", key), ("principal", caller)]);
+    let mut parts = Vec::new();
+    match context.call(request).await {
+        Ok(graph) => {
+            if graph.incomplete || graph.total_edge_count > graph.edges.len() as u64 {
+                parts.push(Part::notice(Tone::Warning, "Callers may be missing", "The command below lists them all."));
+            }
+            let rows = graph.edges.iter().map(|edge| {
+                let [caller, _, status, allowed, denied, seen] = row(edge);
+                [caller.link(records(&edge.caller)), status, allowed, denied, seen]
+            });
+            parts.push(if graph.edges.is_empty() {
+                Part::Text("No operation was counted in that time.".to_owned())
+            } else {
+                Part::table("Callers", ["Caller", "Status", "Allowed", "Denied", "Last seen"], rows)
+            });
+        }
+        Err(failure) => parts.extend(failure.parts()),
+    }
+    parts.push(Part::Command(format!("chancery key usage {} --namespace {namespace}", short_name(key))));
+    let description =
+        "In the last 24 hours. The command also finds older uses, exports, and re-encryptions to this key.";
+    Some(Section::new("Who used this key", parts).description(description).live())
 }
 
 fn row(edge: &ServiceEdge) -> [Cell; 6] {

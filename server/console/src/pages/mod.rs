@@ -13,10 +13,12 @@ mod graph;
 mod identities;
 mod keys;
 mod layout;
+mod metrics;
 mod navigation;
 mod overview;
 mod paging;
 mod policies;
+mod resources;
 mod responses;
 mod review;
 mod roles;
@@ -50,7 +52,6 @@ pub(crate) fn routes() -> Router<Console> {
         .route("/console/certificates", get(certificates::list))
         .route(issue::PATH, get(issue::show).post(issue::show))
         .route("/console/certificates/profiles", get(profiles::list))
-        .route("/console/certificates/acme-accounts", get(profiles::list_accounts))
         .route("/console/certificates/{ns}/{serial}", get(detail::show))
         .route("/console/certificates/{ns}/{serial}/revoke", get(detail::revoke).post(detail::revoke))
         .route("/console/certificate-issuers", get(issuers::list))
@@ -69,12 +70,18 @@ pub(crate) fn routes() -> Router<Console> {
         .route("/console/findings/{id}", get(findings::show).post(findings::show))
         .route("/console/responses", get(responses::list))
         .route("/console/responses/{id}/undo", get(responses::undo).post(responses::undo))
+        .route("/console/metrics", get(metrics::show))
         .route("/console/rules", get(rules::list))
         .route("/console/subjects", get(subjects::list))
         .route("/console/compliance", get(compliance::list))
         .route("/console/compliance/checks/{check}", get(compliance::show))
         .route("/console/compliance/exceptions/new", get(exceptions::create).post(exceptions::create))
         .route("/console/compliance/exceptions/{exception}/delete", get(exceptions::delete).post(exceptions::delete))
+        .route("/console/resources", get(resources::index))
+        .route("/console/resources/{kind}", get(resources::list))
+        .route("/console/resources/{kind}/view", get(resources::show))
+        .route("/console/resources/{kind}/edit", get(resources::change::edit).post(resources::change::edit))
+        .route("/console/resources/{kind}/{verb}", get(resources::change::confirm).post(resources::change::confirm))
         .route("/console/assets/{name}", get(assets::serve))
         .route("/console/{*rest}", get(|| async { not_found() }))
 }

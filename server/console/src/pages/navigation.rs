@@ -19,13 +19,13 @@ pub(crate) struct Area {
     /// The SVG path of a 24 by 24 icon.
     pub(crate) icon: &'static str,
     /// The call without which the area shows nothing.
-    action: Action,
-    extent: Extent,
+    pub(crate) action: Action,
+    pub(crate) extent: Extent,
 }
 
 /// What one page of an area covers.
 #[derive(Clone, Copy, PartialEq)]
-enum Extent {
+pub(crate) enum Extent {
     Cluster,
     Namespace,
     ClusterOrNamespace,
@@ -61,6 +61,14 @@ pub(crate) const RULES: Area = Area {
     shortcut: 'd',
     icon: "M4 5h16l-6 8v7l-4-2v-5z",
     action: Action::ListRules,
+    extent: Extent::Cluster,
+};
+pub(crate) const METRICS: Area = Area {
+    label: "Security metrics",
+    path: "/console/metrics",
+    shortcut: 'm',
+    icon: "M4 4v16h16M9 16v-4M14 16V7M19 16v-6",
+    action: Action::GetSecurityStatus,
     extent: Extent::Cluster,
 };
 pub(crate) const GRAPH: Area = Area {
@@ -117,6 +125,21 @@ pub(crate) const CERTIFICATE_ISSUERS: Area = Area {
     shortcut: 't',
     icon: "M3 9l9-5 9 5zM6 12v5M12 12v5M18 12v5M3 20h18",
     action: Action::ListCertificateIssuers,
+    extent: Extent::Cluster,
+};
+/// The certificate profiles, which are below [`CERTIFICATES`].
+pub(crate) const PROFILES: Area = Area {
+    label: "Certificate profiles",
+    path: "/console/certificates/profiles",
+    action: Action::ListCertificateProfiles,
+    ..CERTIFICATES
+};
+pub(crate) const RESOURCES: Area = Area {
+    label: "All resources",
+    path: "/console/resources",
+    shortcut: 'b',
+    icon: "M12 3 3 8l9 5 9-5zM3 12l9 5 9-5M3 16l9 5 9-5",
+    action: Action::WhoAmI,
     extent: Extent::Cluster,
 };
 pub(crate) const ROLES: Area = Area {
@@ -179,13 +202,14 @@ pub(crate) struct Item {
 pub(crate) fn sidebar(context: &Context, current: Area) -> Vec<Group> {
     let group = |label: &'static str, areas: &[Area]| {
         let offered = areas.iter().filter(|area| area.is_offered(context));
-        let item = |area: &Area| Item { area: *area, href: area.href(context), is_current: area.path == current.path };
+        let item =
+            |area: &Area| Item { area: *area, href: area.href(context), is_current: area.shortcut == current.shortcut };
         Group { label, items: offered.map(item).collect() }
     };
     let groups = [
         group("", &[OVERVIEW]),
-        group("Security", &[FINDINGS, RESPONSES, GRAPH, RULES]),
-        group("Resources", &[KEYS, SUBJECTS, IDENTITIES, AGENTS, CERTIFICATES, CERTIFICATE_ISSUERS]),
+        group("Resources", &[KEYS, SUBJECTS, IDENTITIES, AGENTS, CERTIFICATES, CERTIFICATE_ISSUERS, RESOURCES]),
+        group("Security", &[FINDINGS, RESPONSES, GRAPH, RULES, METRICS]),
         group("Governance", &[ROLES, POLICIES, APPROVALS, COMPLIANCE, AUDIT]),
     ];
     groups.into_iter().filter(|group| !group.items.is_empty()).collect()
@@ -199,6 +223,9 @@ pub(crate) fn parent(namespace: &str) -> String {
 impl Area {
     /// Returns whether the user's roles give access to the area, in at least one namespace.
     pub(crate) fn is_offered(self, context: &Context) -> bool {
+        if self.path == RESOURCES.path {
+            return super::resources::is_offered(context);
+        }
         self.action == Action::WhoAmI
             || context.access.allows(self.action, "")
             || (self.extent != Extent::Cluster && !context.access.namespaces(self.action).is_empty())

@@ -10,8 +10,8 @@ use super::context::Context;
 use super::failure::Failure;
 use super::layout::Page;
 use super::navigation::{POLICIES, parent};
-use super::review;
 use super::view::{Cell, Field, Form, Link, Part, Section, Tone, capitalize, short_name, time};
+use super::{resources, review};
 
 const EXPLAIN_PATH: &str = "/console/policies/explain";
 
@@ -24,13 +24,14 @@ pub(crate) async fn list(context: Context) -> Response {
     };
     let (switcher, list) =
         futures::join!(POLICIES.switcher(&context, "Cluster-wide"), context.call(ListPoliciesRequest { parent }));
+    let may_change = context.access.allows(Action::ApplyPolicies, &namespace);
     let sections = match list {
         Ok(list) if list.policies.is_empty() => {
             let text = "Roles decide what is allowed. Add Cedar policies for finer rules.";
             let empty = Part::empty("No policies here", text, &format!("chancery apply rules.cedar {flag}"));
             vec![Section::new("Custom policies", vec![empty])]
         }
-        Ok(list) => list.policies.into_iter().map(policy_section).collect(),
+        Ok(list) => list.policies.into_iter().map(|policy| policy_section(policy, may_change)).collect(),
         Err(failure) => vec![Section::plain(failure.parts())],
     };
     let explain = Link::new("Explain a decision", EXPLAIN_PATH).primary();
@@ -65,10 +66,13 @@ pub(crate) async fn explain(context: Context) -> Response {
         .render(&context)
 }
 
-fn policy_section(policy: Policy) -> Section {
+fn policy_section(policy: Policy, may_change: bool) -> Section {
+    let href = |page: &str| resources::href(Action::ListPolicies, page, &[&policy.name]);
+    let links = [Link::new("Delete", href("delete")), Link::new("Edit", href("edit"))];
     let updated = policy.update_time.map(time).unwrap_or_default();
     Section::new(short_name(&policy.name), vec![Part::Code(policy.text)])
         .description(&format!("Applied by {} at {updated}.", policy.updated_by))
+        .links(links.into_iter().filter(|_| may_change))
 }
 
 async fn evaluate(context: &Context) -> Result<Evaluation, Failure> {

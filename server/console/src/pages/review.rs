@@ -1,16 +1,21 @@
 //! Shows who can use a key, and what an identity can do.
 
 use axum::response::Response;
-use proto::access::v1::{Access, ListAccessRequest};
+use proto::access::v1::{Access, ListAccessRequest, ListAccessResponse};
 use types::{Action, Member, Scope};
 
 use super::context::{Context, url};
+use super::failure::Failure;
 use super::layout::Page;
 use super::navigation::{POLICIES, parent};
-use super::paging::{Listing, PAGE_SIZE};
+use super::paging::Listing;
 use super::view::{Cell, Field, Form, Link, Part, Section, Tone, capitalize};
 
 pub(crate) const PATH: &str = "/console/policies/access";
+
+/// A page ends after this many rows, or after this many calls.
+const ROWS_MAX: i32 = 200;
+const CALLS_MAX: usize = 20;
 
 /// The page for the key or the principal in the query.
 pub(crate) async fn show(context: Context) -> Response {
@@ -34,7 +39,7 @@ pub(crate) async fn show(context: Context) -> Response {
 
 /// Returns the first results for `key`, or else for `principal`, if the user may review access in `namespace`.
 pub(crate) async fn section(context: &Context, namespace: &str, key: &str, principal: &str) -> Option<Section> {
-    if !context.access.allows(Action::ListAccess, namespace) {
+    if context.is_refresh || !context.access.allows(Action::ListAccess, namespace) {
         return None;
     }
     let scope = if context.access.allows(Action::ListAccess, "") { "" } else { namespace };
@@ -47,7 +52,7 @@ const fn title(key: &str) -> &'static str {
 }
 
 fn request(key: &str, principal: &str, namespace: &str) -> ListAccessRequest {
-    let request = ListAccessRequest { page_size: PAGE_SIZE, ..Default::default() };
+    let request = ListAccessRequest { page_size: ROWS_MAX, ..Default::default() };
     if !key.is_empty() {
         return ListAccessRequest { key: key.to_owned(), ..request };
     }
@@ -55,9 +60,24 @@ fn request(key: &str, principal: &str, namespace: &str) -> ListAccessRequest {
     ListAccessRequest { parent, principal: principal.to_owned(), ..request }
 }
 
+/// Fetches one page for the console. The API's pages also end at a time limit, so on a busy node this takes several.
+async fn fetch(context: &Context, request: ListAccessRequest) -> Result<ListAccessResponse, Failure> {
+    let mut all = context.call(request.clone()).await?;
+    for _ in 1..CALLS_MAX {
+        if all.next_page_token.is_empty() || all.accesses.len() >= ROWS_MAX as usize {
+            break;
+        }
+        let page = context.call(ListAccessRequest { page_token: all.next_page_token, ..request.clone() }).await?;
+        all.accesses.extend(page.accesses);
+        all.next_page_token = page.next_page_token;
+    }
+    all.accesses.sort_by_key(|access| (access.effect == "blocked", access.effect == "indirect"));
+    Ok(all)
+}
+
 async fn parts(context: &Context, request: ListAccessRequest, has_pager: bool) -> Vec<Part> {
     let is_for_key = !request.key.is_empty();
-    let response = match context.call(request).await {
+    let response = match fetch(context, request).await {
         Ok(response) => response,
         Err(failure) => return failure.parts(),
     };
@@ -70,8 +90,8 @@ async fn parts(context: &Context, request: ListAccessRequest, has_pager: bool) -
         (false, true) => vec![draw(&listing.items)],
         (false, false) => {
             vec![
+                Part::notice(Tone::Warning, "This list is not complete", "Select Review access to see all its pages."),
                 draw(&listing.items),
-                Part::notice(Tone::Info, "There may be more", "Select Review access to see all."),
             ]
         }
     };

@@ -10,6 +10,7 @@ use super::identities::workload;
 use super::layout::Page;
 use super::navigation::{GRANTS, ROLES, parent};
 use super::paging::{Listing, PAGE_SIZE, no_matches, search_filter};
+use super::resources;
 use super::view::{Cell, Field, Form, Link, Part, Section, Tone, budget};
 
 pub(crate) const GRANT_PATH: &str = "/console/roles/grant";
@@ -101,13 +102,20 @@ async fn submit(context: &Context, namespace: &str) -> Result<Binding, Failure> 
 
 fn table(context: &Context, bindings: &[Binding]) -> Part {
     let rows = bindings.iter().map(|binding| {
+        let ids = [&binding.principal, &binding.role, &binding.scope].map(String::as_str);
+        let may_revoke = context.access.allows(Action::RevokeRole, binding.scope.split('/').nth(1).unwrap_or_default());
         [
             Cell::name(&binding.principal).link(workload::principal_href(context, &binding.principal)),
-            Cell::text(&binding.role),
+            Cell::text(&binding.role).link(resources::href(Action::ListBindings, "view", &ids)),
             Cell::name(&binding.scope),
             Cell::time(binding.expire_time),
             Cell::text(budget(binding.budget)),
+            Cell::text(if may_revoke { "Revoke" } else { "" }).link(resources::href(
+                Action::ListBindings,
+                "revoke",
+                &ids,
+            )),
         ]
     });
-    Part::table("Role bindings", ["Principal", "Role", "Scope", "Expires", "Budget"], rows)
+    Part::table("Role bindings", ["Principal", "Role", "Scope", "Expires", "Budget", "Action"], rows)
 }

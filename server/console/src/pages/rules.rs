@@ -1,13 +1,15 @@
-//! The list of detection rules. They are changed with the CLI.
+//! The list of detection rules.
 
 use axum::response::Response;
 use proto::security::v1::{ListRulesRequest, Rule};
+use types::Action;
 
 use super::context::Context;
 use super::findings::severity;
 use super::layout::Page;
 use super::navigation::RULES;
 use super::paging::{Listing, PAGE_SIZE, no_matches, search_filter};
+use super::resources;
 use super::view::{Cell, Field, Form, Part, Section, Tone, short_name};
 
 pub(crate) async fn list(context: Context) -> Response {
@@ -36,7 +38,9 @@ fn table(rules: &[Rule]) -> Part {
             Cell::badge(Tone::Good, "enabled")
         };
         [
-            Cell::text(&rule.title).note(&rule.description),
+            Cell::text(&rule.title)
+                .link(resources::href(Action::ListRules, "view", &[&rule.name]))
+                .note(&rule.description),
             Cell::name(short_name(&rule.name)).note(if rule.shipped { "Shipped" } else { rule.updated_by.as_str() }),
             state,
             severity(&rule.severity),

@@ -9,6 +9,7 @@ use super::context::Context;
 use super::layout::Page;
 use super::navigation::{SUBJECTS, parent};
 use super::paging::{Listing, PAGE_SIZE};
+use super::resources;
 use super::view::{Cell, Form, Metric, Part, Section, grouped, short_name};
 
 pub(crate) async fn list(context: Context) -> Response {
@@ -90,7 +91,7 @@ async fn holds(context: &Context, namespace: &str) -> Option<Section> {
 fn hold_table(holds: &[Hold]) -> Part {
     let rows = holds.iter().map(|hold| {
         [
-            Cell::name(short_name(&hold.name)),
+            Cell::name(short_name(&hold.name)).link(resources::href(Action::ListHolds, "view", &[&hold.name])),
             if hold.subject.is_empty() { Cell::text("All subjects") } else { Cell::name(short_name(&hold.subject)) },
             Cell::text(&hold.reason),
             Cell::time(hold.create_time).note(format!("by {}", hold.created_by)),

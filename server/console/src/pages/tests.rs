@@ -161,8 +161,9 @@ async fn long_diff_is_paged_and_summarized() {
 async fn every_page_renders_and_get_changes_nothing() {
     let admin = Browser::with_role("admin", "cluster");
     let overview = admin.get("/console/").await;
-    assert_eq!(overview.html.matches("No data").count(), 7);
-    assert_eq!(overview.sidebar().len(), 16);
+    assert!(!overview.html.contains("No data"));
+    assert_eq!(admin.get("/console/metrics").await.html.matches("No data").count(), 7);
+    assert_eq!(overview.sidebar().len(), 18);
     let others = [
         "/console/keys/new?name=a&algorithm=ed25519",
         "/console/keys/pay/cards",
@@ -173,7 +174,7 @@ async fn every_page_renders_and_get_changes_nothing() {
         "/console/roles/grant?principal=operators/a&role=admin&scope=cluster",
         "/console/certificates/new?profile=web&dns=a&key_type=rsa-2048",
         "/console/certificates/profiles",
-        "/console/certificates/acme-accounts",
+        "/console/resources/acme-accounts",
         "/console/certificates/pay/4a",
         "/console/certificates/pay/4a/revoke?reason=superseded",
         "/console/policies/explain",
@@ -314,14 +315,71 @@ async fn overview_shows_the_lasting_root_only_if_there_is_one() {
 }
 
 #[tokio::test]
-async fn overview_lists_all_renewals_in_one_notice() {
+async fn overview_lists_every_warning_and_the_worst_findings() {
     let admin = Browser::with_role("admin", "cluster");
-    let expiry_warnings = vec!["run `renew a`".to_owned(), format!("run `{HOSTILE}`")];
-    let status = proto::cluster::v1::ClusterStatus { expiry_warnings, ..Default::default() };
+    assert!(admin.get("/console/").await.html.contains("nothing to report"));
+    let (expiry_warnings, warnings) = (vec!["run `renew a`".to_owned()], vec![format!("run `{HOSTILE}`")]);
+    let status = proto::cluster::v1::ClusterStatus { expiry_warnings, warnings, ..Default::default() };
     admin.reply(Action::GetClusterStatus, &status);
+    let severities = ["low", "low", "low", "critical"];
+    let findings = severities.map(|severity| Finding { severity: severity.to_owned(), ..Default::default() }).to_vec();
+    admin.reply(Action::ListFindings, &ListFindingsResponse { findings, ..Default::default() });
     let html = admin.get("/console/").await.html;
-    assert_eq!(html.matches("Renewal is due").count(), 1);
-    assert!(html.contains("<li>Run <code>renew a</code>.</li>") && !html.contains(HOSTILE), "{html}");
+    for text in ["No leader", "Run <code>renew a</code>.", "alert(1)", "Critical", "other open findings"] {
+        assert!(html.contains(text), "{text}: {html}");
+    }
+    assert!(!html.contains(HOSTILE));
+}
+
+#[tokio::test]
+async fn overview_charts_the_shortest_range_that_has_all_usage() {
+    use proto::security::v1::{SecurityStatus, UsageCounts};
+    let admin = Browser::with_role("admin", "cluster");
+    let counts = |(minutes_ago, protect_count): (i64, u64)| UsageCounts {
+        start_time: Some(prost_types::Timestamp { seconds: 1_800_000_000 - 60 * minutes_ago, nanos: 0 }),
+        protect_count,
+        ..Default::default()
+    };
+    let usage = [(15, 100), (14, 20), (0, 3)].map(counts).to_vec();
+    admin.reply(Action::GetSecurityStatus, &SecurityStatus { usage, ..Default::default() });
+    for (query, text) in [
+        ("", "Per 1m, in the last 1h"),
+        ("", "07:45 UTC. Encrypt or sign: 100,"),
+        ("?range=15m", "over time. Encrypt or sign: 23,"),
+        ("?range=24h", "07:30 UTC. Encrypt or sign: 120,"),
+    ] {
+        assert!(admin.get(&format!("/console/{query}")).await.html.contains(text), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn key_page_follows_short_pages_of_access_up_to_a_bound() {
+    use proto::access::v1::{Access, ListAccessResponse};
+    let admin = Browser::with_role("admin", "cluster");
+    for (token, rows, calls) in [("", 1, 1), ("next", 1, 20), ("next", 100, 2)] {
+        let accesses = vec![Access { principal: "billing".to_owned(), ..Default::default() }; rows];
+        let page = ListAccessResponse { accesses, next_page_token: token.to_owned(), notes: Vec::new() };
+        admin.reply(Action::ListAccess, &page);
+        let html = admin.get("/console/keys/pay/cards").await.html;
+        assert_eq!(html.matches("<code>billing").count(), rows * calls);
+        assert_eq!(html.contains("This list is not complete"), !token.is_empty());
+    }
+    admin.send(Request::get("/console/keys/pay/cards").header("x-console-refresh", "1"), String::new()).await;
+    assert!(!admin.actions().contains(&Action::ListAccess));
+}
+
+#[tokio::test]
+async fn only_usable_versions_are_shown_as_enabled() {
+    use proto::kms::v1::{KeyVersion, ListKeyVersionsResponse, VersionState};
+    let (admin, state) = (Browser::with_role("admin", "cluster"), VersionState::Enabled.into());
+    let versions = (1..=3).map(|version| KeyVersion { version, state, ..Default::default() }).collect();
+    admin.reply(Action::ListKeyVersions, &ListKeyVersionsResponse { versions, ..Default::default() });
+    for (enabled, min_version, usable) in [(true, 1, 3), (true, 3, 1), (false, 1, 0)] {
+        let cards = Key { enabled, min_version, primary_version: 3, primary_state: state, ..key("cards") };
+        admin.reply(Action::GetKey, &cards);
+        let html = admin.get("/console/keys/pay/cards").await.html;
+        assert_eq!(html.split_once("section-versions").unwrap().1.matches(">Enabled<").count(), usable);
+    }
 }
 
 #[tokio::test]
@@ -337,7 +395,7 @@ async fn certificate_pages_search_and_revoke() {
     let list = ListCertificatesResponse { certificates: vec![certificate.clone()], ..Default::default() };
     tenant.reply(Action::ListCertificates, &list);
     let page = tenant.get("/console/certificates?q=4A:0B&show=expiring").await;
-    assert_eq!(page.sidebar(), ["/console/", "/console/certificates"]);
+    assert_eq!(page.sidebar(), ["/console/", "/console/certificates", "/console/resources"]);
     assert!(["alert(1)", "Renewed", "ACME accounts"].iter().all(|text| page.html.contains(text)));
     assert!(!page.html.contains("<script>"));
     let request: ListCertificatesRequest = tenant.request(Action::ListCertificates);
@@ -367,8 +425,8 @@ async fn certificate_pages_search_and_revoke() {
 async fn tenant_is_offered_only_what_its_role_allows() {
     let tenant = Browser::with_role("key-admin", "namespaces/pay");
     let overview = tenant.get("/console/").await;
-    assert_eq!(overview.sidebar(), ["/console/", "/console/keys"]);
-    assert_eq!(tenant.actions(), [Action::ListKeys]);
+    assert_eq!(overview.sidebar(), ["/console/", "/console/keys", "/console/resources"]);
+    assert_eq!(tenant.actions(), [Action::GetExpiries]);
     let cards = Key { aws_arn: "arn:aws:kms:xx-chancery-1:111122223333:key/1".to_owned(), ..key("cards") };
     tenant.reply(Action::ListKeys, &ListKeysResponse { keys: vec![key("masks"), cards], ..Default::default() });
     let keys = tenant.get("/console/keys").await;
@@ -385,10 +443,13 @@ async fn denied_section_names_the_permission_and_stops_live_updates() {
     admin.refuse(Action::ListFindings, Reason::NoQuorum, "no leader");
     assert!(admin.get("/console/").await.html.contains("data-refresh"));
     admin.send(Request::get("/console/").header("x-console-refresh", "1"), String::new()).await;
-    assert_eq!(admin.actions(), [Action::GetClusterStatus, Action::GetSecurityStatus, Action::ListFindings]);
+    assert_eq!(
+        admin.actions(),
+        [Action::GetClusterStatus, Action::GetSecurityStatus, Action::ListFindings, Action::ListApprovals]
+    );
     admin.refuse(Action::ListFindings, Reason::PermissionDenied, "a policy forbids it");
     let html = admin.get("/console/").await.html;
-    assert!(html.contains("permission ListFindings") && html.contains("Time to detect"));
+    assert!(html.contains("permission ListFindings") && html.contains("Key operations"));
     assert!(!html.contains("data-refresh"));
 }
 
@@ -486,4 +547,88 @@ async fn workload_page_says_why_no_agent_delivers() {
     }
     let other = admin.get("/console/identities/workload?workload=spiffe://example.org/ns/pay/api/v2").await;
     assert!(other.html.contains("Not registered"));
+}
+
+/// Returns the hidden fields with which an edit form detects concurrent and unreviewed changes.
+fn edit_state(page: &Reply) -> String {
+    ["version", "reviewed"].map(|name| format!("{name}={}", page.after(&format!("name=\"{name}\" value=\"")))).join("&")
+}
+
+#[tokio::test]
+async fn edit_saves_only_a_reviewed_change_to_the_current_settings() {
+    let (path, name) = ("/console/resources/keys/edit", "name=namespaces/pay/keys/cards");
+    let cards = Key { algorithm: 1, etag: "r7".to_owned(), description: "\none\ntwo".to_owned(), ..key("cards") };
+    let admin = Browser::with_role("admin", "cluster");
+    admin.reply(Action::GetKey, &cards);
+    let form = admin.get(&format!("{path}?{name}&set-description=planted")).await;
+    assert!(!form.html.contains("planted") && !form.html.contains("set-algorithm"));
+    let fields = |page: &Reply, period: &str| {
+        format!("{name}&{}&set-description=one%0D%0Atwo&set-rotation_period={period}", edit_state(page))
+    };
+    assert_eq!(admin.submit(path, &form, &fields(&form, "soon")).await.status, StatusCode::UNPROCESSABLE_ENTITY);
+    let review = admin.submit(path, &form, &fields(&form, "30d")).await;
+    let review = admin.submit(path, &review, &fields(&review, "90d")).await;
+    assert!(review.html.contains("+ rotation_period: 90d"));
+    assert_eq!(admin.actions(), [Action::GetKey]);
+
+    admin.submit(path, &review, &fields(&review, "90d")).await;
+    let request: proto::kms::v1::UpdateKeyRequest = admin.request(Action::UpdateKey);
+    assert_eq!(request.update_mask.unwrap().paths, ["rotation_period"]);
+    assert_eq!(request.etag, "r7");
+
+    admin.reply(Action::GetKey, &Key { description: "theirs".to_owned(), ..cards });
+    let conflict = admin.submit(path, &review, &fields(&review, "90d")).await.html;
+    assert!(conflict.contains("changed while you were editing") && conflict.contains("value=\"theirs\""));
+    assert_eq!(admin.actions(), [Action::GetKey]);
+}
+
+#[tokio::test]
+async fn edit_keeps_a_hidden_secret_and_limits_a_login_link() {
+    use proto::access::v1::{IdentityProvider, ListIdentityProvidersResponse, SetIdentityProviderRequest};
+    let (path, name) = ("/console/resources/identity-providers/edit", "name=identityProviders/corp");
+    let provider = IdentityProvider {
+        name: "identityProviders/corp".to_owned(),
+        url: "old".to_owned(),
+        client_id: "cli".to_owned(),
+        public_client_secret: "hunter2".to_owned(),
+        etag: "r7".to_owned(),
+        ..Default::default()
+    };
+    let list = ListIdentityProvidersResponse { identity_providers: vec![provider], ..Default::default() };
+    for (is_token, url) in [(false, "new"), (true, "old")] {
+        let admin = Browser::with_role("admin", "cluster");
+        admin.reply(Action::WhoAmI, &WhoAmIResponse { is_token, ..Default::default() });
+        admin.reply(Action::ListIdentityProviders, &list);
+        let details = admin.get(&format!("/console/resources/identity-providers/view?{name}")).await.html;
+        assert!(details.contains("Client ID") && !details.contains("hunter2"));
+        let mut page = admin.get(&format!("{path}?{name}")).await;
+        for _ in 0..2 {
+            assert!(!page.html.contains("hunter2"));
+            page =
+                admin.submit(path, &page, &format!("{name}&{}&set-url=new&set-login_ttl=2h", edit_state(&page))).await;
+        }
+        let sent = admin.request::<SetIdentityProviderRequest>(Action::SetIdentityProvider).identity_provider.unwrap();
+        assert_eq!([sent.url, sent.client_id, sent.public_client_secret, sent.etag], [url, "cli", "hunter2", "r7"]);
+    }
+}
+
+#[tokio::test]
+async fn destruction_needs_the_name_and_is_retried_unchanged() {
+    let (path, name) = ("/console/resources/keys/destroy", "name=namespaces/pay/keys/cards");
+    let admin = Browser::with_role("admin", "cluster");
+    admin.reply(Action::GetKey, &Key { etag: "r7".to_owned(), ..key("cards") });
+    let form = admin.get(&format!("{path}?{name}&confirm=cards")).await;
+    assert_eq!(admin.actions(), [Action::GetKey]);
+    assert!(!form.html.contains("value=\"cards\""));
+    admin.submit(path, &form, &format!("{name}&etag=r7&confirm=card")).await;
+    assert_eq!(admin.actions(), [Action::GetKey]);
+
+    admin.refuse(Action::DestroyKey, Reason::PropagationPending, "wait");
+    admin.refuse(Action::GetKey, Reason::NotFound, "gone");
+    let retry = admin.submit(path, &form, &format!("{name}&etag=r7&confirm=cards&force=true")).await;
+    let request: proto::kms::v1::DestroyKeyRequest = admin.request(Action::DestroyKey);
+    assert_eq!((request.etag.as_str(), request.force), ("r7", false));
+    for hidden in ["name=\"etag\" value=\"", "name=\"request_id\" value=\""] {
+        assert_eq!(retry.after(hidden), form.after(hidden));
+    }
 }

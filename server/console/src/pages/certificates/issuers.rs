@@ -1,15 +1,17 @@
-//! The certificate issuers, with their versions and expiry warnings. They are changed with the CLI.
+//! The certificate issuers, with their versions and expiry warnings.
 
 use axum::response::Response;
 use proto::ca::v1::{
     CertificateIssuer, CertificateIssuerStatus, CertificateIssuerVersionState, ListCertificateIssuersRequest,
 };
+use types::Action;
 
 use crate::pages::context::Context;
 use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
 use crate::pages::navigation::CERTIFICATE_ISSUERS;
-use crate::pages::view::{Cell, Part, Section, Tone, capitalize, duration, enum_name, short_name};
+use crate::pages::resources;
+use crate::pages::view::{Cell, Link, Part, Section, Tone, capitalize, duration, enum_name, short_name};
 
 pub(crate) async fn list(context: Context) -> Response {
     let page =
@@ -20,7 +22,7 @@ pub(crate) async fn list(context: Context) -> Response {
             let text = "Create one, and have your company's CA sign its CSR.";
             page.section(Section::plain(vec![Part::empty("No certificate issuers yet", text, command)]))
         }
-        Ok(issuers) => page.sections(issuers.iter().map(section)),
+        Ok(issuers) => page.sections(issuers.iter().map(|issuer| section(&context, issuer))),
         Err(failure) => page.section(Section::plain(failure.parts())),
     };
     page.render(&context)
@@ -32,7 +34,7 @@ pub(crate) async fn fetch(context: &Context) -> Result<Vec<CertificateIssuer>, F
     Ok(context.call(request).await?.issuers)
 }
 
-fn section(issuer: &CertificateIssuer) -> Section {
+fn section(context: &Context, issuer: &CertificateIssuer) -> Section {
     let name = short_name(&issuer.name);
     let (tone, status) = match issuer.status() {
         CertificateIssuerStatus::Active => (Tone::Good, "active"),
@@ -71,5 +73,7 @@ fn section(issuer: &CertificateIssuer) -> Section {
     });
     let headers = ["Version", "State", "Key", "HSM key", "Subject", "Root", "Expiry"];
     parts.push(Part::table(&format!("Versions of {name}"), headers, rows));
-    Section::new(&format!("Issuer {name}"), parts)
+    let edit = Link::new("Edit", resources::href(Action::ListCertificateIssuers, "edit", &[&issuer.name]));
+    let may_edit = context.access.allows(Action::UpdateCertificateIssuer, "");
+    Section::new(&format!("Issuer {name}"), parts).links(may_edit.then_some(edit))
 }

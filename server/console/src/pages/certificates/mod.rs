@@ -12,7 +12,7 @@ use types::{Action, Time};
 
 use super::context::{Context, url};
 use super::layout::Page;
-use super::navigation::{CERTIFICATES, parent};
+use super::navigation::{CERTIFICATES, PROFILES, parent};
 use super::paging::{Listing, PAGE_SIZE, no_matches, quote};
 use super::view::{Cell, Field, Form, Link, Part, Section, Tone, short_name, time};
 
@@ -57,8 +57,8 @@ pub(crate) async fn list(context: Context) -> Response {
     let search_field = Field::search("q", "Search", search).placeholder("Name or serial number, or a filter");
     let form = Form::filters(CERTIFICATES.path, "Apply").field(switcher).field(search_field);
     Page::main(CERTIFICATES, "Certificates from the certificate issuers. Those that expire first are at the top.")
-        .actions(link("Profiles", profiles::PROFILES_PATH, Action::ListCertificateProfiles))
-        .actions(link("ACME accounts", profiles::ACCOUNTS_PATH, Action::ListAcmeAccounts))
+        .actions(link("Profiles", PROFILES.path, Action::ListCertificateProfiles))
+        .actions(link("ACME accounts", "/console/resources/acme-accounts", Action::ListAcmeAccounts))
         .actions(link("Issue certificate", issue::PATH, Action::CreateCertificate).map(Link::primary))
         .filters(form.field(Field::select("show", "Show", show, &SELECTIONS)))
         .section(Section::new(&format!("In {namespace}"), parts).live_if(is_unfiltered))

@@ -1,16 +1,15 @@
-//! A namespace's certificate profiles, and the ACME accounts that use them. Both are changed with the CLI.
+//! A namespace's certificate profiles.
 
 use axum::response::Response;
-use proto::ca::v1::{AcmeAccount, ListAcmeAccountsRequest, ListCertificateProfilesRequest, PkiProfile};
+use proto::ca::v1::{ListCertificateProfilesRequest, PkiProfile};
+use types::Action;
 
 use crate::pages::context::Context;
 use crate::pages::layout::Page;
-use crate::pages::navigation::{CERTIFICATES, parent};
+use crate::pages::navigation::{CERTIFICATES, PROFILES, parent};
 use crate::pages::paging::{Listing, PAGE_SIZE};
-use crate::pages::view::{Cell, Form, Part, Section, Tone, duration, enum_name, short_name};
-
-pub(super) const PROFILES_PATH: &str = "/console/certificates/profiles";
-pub(super) const ACCOUNTS_PATH: &str = "/console/certificates/acme-accounts";
+use crate::pages::resources;
+use crate::pages::view::{Cell, Form, Part, Section, duration, enum_name, short_name};
 
 pub(crate) async fn list(context: Context) -> Response {
     let context = &context;
@@ -28,28 +27,7 @@ pub(crate) async fn list(context: Context) -> Response {
     let empty = Part::empty("No profiles yet", "Only a cluster admin can create a profile.", &command);
     let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, profile_table, empty));
     Page::detail(CERTIFICATES, "Certificate profiles", "The names, keys and lifetimes that certificates may have.")
-        .filters(Form::filters(PROFILES_PATH, "Apply").field(switcher))
-        .section(Section::new(&format!("In {namespace}"), parts))
-        .render(context)
-}
-
-pub(crate) async fn list_accounts(context: Context) -> Response {
-    let context = &context;
-    let namespace = CERTIFICATES.namespace(context);
-    let fetch = Listing::fetch(context, |page_token| {
-        let (parent, filter) = (parent(&namespace), String::new());
-        let request = ListAcmeAccountsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-        async move {
-            let list = context.call(request).await?;
-            Ok(Listing { items: list.accounts, next: list.next_page_token })
-        }
-    });
-    let (switcher, listing) = futures::join!(CERTIFICATES.switcher(context, ""), fetch);
-    let command = format!("chancery ca acme-key create --profile PROFILE --namespace {namespace}");
-    let empty = Part::empty("No ACME accounts yet", "A client such as certbot registers with an ACME key.", &command);
-    let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, account_table, empty));
-    Page::detail(CERTIFICATES, "ACME accounts", "The clients that order certificates with ACME.")
-        .filters(Form::filters(ACCOUNTS_PATH, "Apply").field(switcher))
+        .filters(Form::filters(PROFILES.path, "Apply").field(switcher))
         .section(Section::new(&format!("In {namespace}"), parts))
         .render(context)
 }
@@ -78,8 +56,9 @@ fn profile_table(profiles: &[PkiProfile]) -> Part {
         let storage = if profile.skip_inventory { "; not stored if short-lived" } else { "" };
         let usages = profile.usages().map(|usage| enum_name(usage.as_str_name(), "CERTIFICATE_USAGE_"));
         let keys = profile.key_types().map(|key| enum_name(key.as_str_name(), "CERTIFICATE_KEY_TYPE_"));
+        let href = resources::href(Action::ListCertificateProfiles, "view", &[&profile.name]);
         [
-            Cell::text(short_name(&profile.name)).note(ca.or(role).unwrap_or_default()),
+            Cell::text(short_name(&profile.name)).link(href).note(ca.or(role).unwrap_or_default()),
             Cell::text(short_name(&profile.issuer)).note(profile.subject.clone()),
             Cell::tags(&allowed_names(profile)).note(limits.join("; ")),
             Cell::tags(&usages.chain(profile.usage_oids.clone()).collect::<Vec<_>>())
@@ -90,18 +69,4 @@ fn profile_table(profiles: &[PkiProfile]) -> Part {
         ]
     });
     Part::table("Profiles", ["Profile", "Issuer", "Names", "Usages", "Keys", "Lifetime", "ACME"], rows)
-}
-
-fn account_table(accounts: &[AcmeAccount]) -> Part {
-    let rows = accounts.iter().map(|account| {
-        [
-            Cell::name(&account.id),
-            Cell::badge(if account.status == "valid" { Tone::Good } else { Tone::Neutral }, &account.status),
-            Cell::text(short_name(&account.profile)).note(account.dns_suffixes.join(", ")),
-            Cell::tags(&account.contacts),
-            Cell::time(account.create_time),
-            Cell::time(account.last_use_time),
-        ]
-    });
-    Part::table("ACME accounts", ["Account", "Status", "Profile", "Contacts", "Created", "Last used"], rows)
 }

@@ -14,6 +14,7 @@ use super::context::{Context, url};
 use super::layout::Page;
 use super::navigation::{AGENTS, IDENTITIES, parent};
 use super::paging::{Listing, PAGE_SIZE, no_matches, search_filter};
+use super::resources;
 use super::view::{Cell, Field, Form, Link, Part, Section, Tone, duration, short_name, time};
 
 pub(crate) async fn list_entries(context: Context) -> Response {
@@ -148,7 +149,8 @@ fn entry_table(entries: &[Entry], href: impl Fn(&Entry) -> String) -> Part {
             EntryState::Unspecified => Cell::badge(Tone::Neutral, "unknown"),
         };
         [
-            Cell::name(&entry.spiffe_id).link(href(entry)).note(short_name(&entry.name)),
+            Cell::name(&entry.spiffe_id).link(href(entry)),
+            Cell::text(short_name(&entry.name)).link(resources::href(Action::ListEntries, "view", &[&entry.name])),
             state,
             Cell::text(if entry.parent_agent == "agents/-" { "Any" } else { short_name(&entry.parent_agent) }),
             Cell::tags(&entry.selectors).note(&entry.hint),
@@ -157,7 +159,8 @@ fn entry_table(entries: &[Entry], href: impl Fn(&Entry) -> String) -> Part {
             Cell::labels(&entry.labels),
         ]
     });
-    Part::table("Registration entries", ["SPIFFE ID", "State", "Agent", "Selectors", "SVID lifetime", "Labels"], rows)
+    let headers = ["SPIFFE ID", "Entry", "State", "Agent", "Selectors", "SVID lifetime", "Labels"];
+    Part::table("Registration entries", headers, rows)
 }
 
 fn agent_state(agent: &Agent, now: Time) -> (Tone, &'static str) {
@@ -179,7 +182,7 @@ fn agent_table(agents: &[Agent], now: Time) -> Part {
             Cell::text(format!("{} {}", posture.os, posture.os_version)).note(&posture.kernel_version)
         });
         [
-            Cell::text(short_name(&agent.name)),
+            Cell::text(short_name(&agent.name)).link(resources::href(Action::ListAgents, "view", &[&agent.name])),
             Cell::badge(tone, state),
             Cell::text(if agent.attestor.is_empty() { "Join token" } else { agent.attestor.as_str() }),
             host,

@@ -5,6 +5,7 @@
 use axum::response::Response;
 use ca::Template;
 use futures::future::join_all;
+use proto::access::v1::{ListLoginRolesRequest, LoginRole};
 use proto::audit::v1::{Record, SearchRequest};
 use proto::ca::v1::{
     Entry, EntryState, GetBundleRequest, ListAgentsRequest, ListEntriesRequest, ListRevocationsRequest,
@@ -21,9 +22,9 @@ use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
 use crate::pages::navigation::{IDENTITIES, parent};
 use crate::pages::paging::{Listing, quote};
-use crate::pages::review;
 use crate::pages::roles::GRANT_PATH;
 use crate::pages::view::{Cell, Field, Form, Link, Part, Section, Tone, short_name, time};
+use crate::pages::{resources, review};
 
 pub(crate) const PATH: &str = "/console/identities/workload";
 
@@ -51,7 +52,16 @@ pub(crate) async fn show(context: Context) -> Response {
     if name.is_empty() {
         return page.render(&context);
     }
-    let sections = async { Workload::resolve(&context, namespace, name).await?.sections().await };
+    let sections = async {
+        let mut workload = Workload::resolve(&context, namespace, name).await?;
+        // A name that no entry has may be that of a login role, which can be in any namespace.
+        if let Some(role) = login_role(&context, "name", &format!("loginRoles/{name}")).await?
+            && workload.entries().await?.items.is_empty()
+        {
+            workload = Workload::resolve(&context, String::new(), &role.spiffe_id).await?;
+        }
+        workload.sections().await
+    };
     match sections.await {
         Ok(sections) => page.sections(sections),
         Err(failure) => page.section(Section::plain(failure.parts())).status_of(Some(&failure)),
@@ -120,10 +130,20 @@ impl<'a> Workload<'a> {
             futures::join!(self.revocations(), self.responses(), checks, self.denials());
         let mut parts: Vec<Part> = [revocations, responses].into_iter().chain(checks).flat_map(or_failure).collect();
         let is_login_role = SpiffeId::parse(id).is_ok_and(|id| id.login_role().is_some());
-        if !entries.next.is_empty() {
-            parts.push(Part::notice(Tone::Neutral, "Not all entries were searched", "The namespace has too many."));
+        let sees_login_roles = self.context.access.allows(Action::ListLoginRoles, "");
+        let role = if is_login_role { login_role(self.context, "spiffe_id", id).await? } else { None };
+        if let Some(role) = &role {
+            let title = format!("Registered as login role {}", short_name(&role.name));
+            parts.push(Part::notice(Tone::Info, &title, "It logs in by itself, and needs no entry or agent."));
+        } else if is_login_role && sees_login_roles {
+            parts.push(Part::notice(Tone::Bad, "Not registered", "No login role has this ID. Check the spelling."));
         } else if is_login_role {
             parts.push(Part::Text("This ID is reserved for a login role, which needs no entry.".to_owned()));
+        } else if !entries.next.is_empty() {
+            parts.push(Part::notice(Tone::Neutral, "Not all entries were searched", "The namespace has too many."));
+        } else if entries.items.is_empty() && !sees_login_roles {
+            let text = format!("No agent delivers this ID. If it is a login role, check login/{}.", short_name(id));
+            parts.push(Part::notice(Tone::Warning, "No registration entry", text));
         } else if entries.items.is_empty() {
             let text = format!("No entry in {namespace} has this ID, so no agent delivers it. Check the spelling.");
             parts.push(Part::notice(Tone::Bad, "Not registered", text));
@@ -139,7 +159,8 @@ impl<'a> Workload<'a> {
         let register =
             link(Action::CreateEntry, "Register workload", register::PATH, ("name", &format!("/{own_path}")));
         let grant = link(Action::GrantRole, "Grant role", GRANT_PATH, ("principal", id));
-        let status = Section::new("Identity", parts).description(id);
+        let role = role.map(|role| resources::href(Action::ListLoginRoles, "view", &[&role.name]));
+        let status = Section::new("Identity", parts).description(id).links(role.map(|to| Link::new("Login role", to)));
         let mut sections = vec![status.links(register.filter(|_| entries.items.is_empty() && !is_login_role))];
         if !entries.items.is_empty() {
             sections.push(Section::new("Registration entries", vec![entry_table(&entries.items, |_| String::new())]));
@@ -347,6 +368,19 @@ impl<'a> Workload<'a> {
     fn is_covered_by(&self, template: &str) -> bool {
         template == self.id || Template::parse(template).is_ok_and(|template| template.matches_id(&self.id))
     }
+}
+
+/// Returns the login role whose `field` is `value`, if the user may list login roles.
+async fn login_role(context: &Context, field: &str, value: &str) -> Result<Option<LoginRole>, Failure> {
+    if !context.access.allows(Action::ListLoginRoles, "") {
+        return Ok(None);
+    }
+    let roles = Listing::fetch_all(|page_token| async move {
+        let request = ListLoginRolesRequest { page_size: 1, page_token, filter: format!("{field} = {}", quote(value)) };
+        let list = context.call(request).await?;
+        Ok(Listing { items: list.login_roles, next: list.next_page_token })
+    });
+    Ok(roles.await?.items.pop())
 }
 
 /// Explains a denial from its audit record (docs/spec/audit.md). `NOT_FOUND` also hides what the caller may not see.

@@ -81,23 +81,16 @@ pub(crate) async fn confirm(context: Context) -> Response {
 }
 
 async fn create_key(context: &Context, namespace: &str) -> Result<Key, Failure> {
-    let invalid = |text: String| Failure::invalid(Action::CreateKey, text);
     let algorithm = algorithms().find(|algorithm| algorithm_name(*algorithm) == context.param("algorithm"));
-    let mut request = CreateKeyRequest {
+    let request = CreateKeyRequest {
         parent: parent(namespace),
         key_id: context.param("name").to_owned(),
-        algorithm: algorithm.ok_or_else(|| invalid("select an algorithm".to_owned()))?.into(),
+        algorithm: algorithm.ok_or_else(|| Failure::invalid(Action::CreateKey, "select an algorithm"))?.into(),
         rotation_period: context.duration("rotation_period", Action::CreateKey)?,
+        labels: context.pairs("labels", Action::CreateKey)?,
         request_id: context.request_id(),
         ..Default::default()
     };
-    for label in context.lines("labels") {
-        let pair = label.split_once('=');
-        let (name, value) = pair.ok_or_else(|| invalid(format!("`{label}` is not a label: use name=value")))?;
-        if request.labels.insert(name.to_owned(), value.to_owned()).is_some() {
-            return Err(invalid(format!("the label `{name}` is given twice")));
-        }
-    }
     context.call(request).await
 }
 

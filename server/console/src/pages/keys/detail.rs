@@ -1,4 +1,4 @@
-//! The page of one key: its settings, usage and versions.
+//! The page of one key: its settings, usage and versions, who used it, and who can.
 
 use axum::response::Response;
 use proto::kms::v1::{
@@ -9,9 +9,11 @@ use types::Action;
 
 use super::{algorithm_name, href, requested_name, state, trial};
 use crate::pages::context::{Context, url};
+use crate::pages::graph;
 use crate::pages::layout::Page;
 use crate::pages::navigation::{AUDIT, KEYS};
 use crate::pages::paging::{Listing, PAGE_SIZE};
+use crate::pages::resources;
 use crate::pages::review;
 use crate::pages::view::{Cell, Chart, Link, Part, Section, Tone, budget, capitalize, duration, enum_name, grouped};
 
@@ -28,28 +30,41 @@ pub(crate) async fn show(context: Context) -> Response {
     let change = |action: Action, label: &'static str, path: &str| {
         (key.destroy_time.is_none() && allows(action)).then(|| Link::new(label, format!("{}/{path}", href(&name))))
     };
+    let is_scheduled = key.scheduled_destroy_time.is_some();
+    let form = |action: Action, label: &'static str| {
+        let href = resources::href(Action::ListKeys, &label.to_lowercase(), &[&name]);
+        let applies = key.destroy_time.is_none() && is_scheduled == (action == Action::RestoreKey);
+        (applies && allows(action)).then(|| Link::new(label, href))
+    };
     let audit = Link::new("View audit records", url(AUDIT.path, &[("ns", namespace), ("resource", name.as_str())]));
     let may_try = key.enabled && trial::actions(&key).is_some_and(|actions| actions.into_iter().any(allows));
-    let may_rotate = !key.rotation_paused && key.kmip.is_none();
+    let may_rotate = !key.rotation_paused && key.kmip.is_none() && !is_scheduled;
     let page = Page::detail(KEYS, title, &name)
         .actions(may_try.then(|| Link::new("Try it", format!("{}/try", href(&name)))))
         .actions(context.access.allows(Action::SearchRecords, namespace).then_some(audit))
+        .actions(form(Action::UpdateKey, "Edit").filter(|_| key.kmip.is_none()))
+        .actions(form(Action::DestroyKey, "Destroy").filter(|_| !key.enabled))
+        .actions(form(Action::RestoreKey, "Restore"))
         .actions(change(Action::DisableKey, "Disable", "disable").filter(|_| key.enabled))
-        .actions(change(Action::EnableKey, "Enable", "enable").filter(|_| !key.enabled))
+        .actions(change(Action::EnableKey, "Enable", "enable").filter(|_| !key.enabled && !is_scheduled))
         .actions(change(Action::RotateKey, "Rotate", "rotate").filter(|_| may_rotate).map(Link::primary))
-        .section(Section::new("Details", details(&key)).half().live());
-    let access = review::section(&context, namespace, &name, "").await;
-    let budgets = budgets(&context, name.clone()).await;
+        .section(Section { class: "card grid", ..Section::new("Details", details(&key)) }.live());
+    let (access, callers, budgets) = futures::join!(
+        review::section(&context, namespace, &name, ""),
+        graph::key_callers(&context, namespace, &name),
+        budgets(&context, name.clone())
+    );
     let (usage, versions) = if allows(Action::ListKeyVersions) {
-        usage_and_versions(&context, name).await
+        usage_and_versions(&context, &key).await
     } else {
         let text = "Usage and versions need the permission ListKeyVersions, which your roles do not include.";
         (vec![Part::notice(Tone::Neutral, "Not available", text)], None)
     };
-    page.section(Section::new("Usage", usage).description("Operations by version, on all nodes.").half().live())
-        .sections(budgets.map(|parts| Section::new("Budgets in use", parts).live()))
-        .sections(versions.map(|parts| Section::new("Versions", parts).live()))
+    page.sections(callers)
         .sections(access)
+        .sections(budgets.map(|parts| Section::new("Budgets in use", parts).live()))
+        .section(Section::new("Usage", usage).description("Operations by version, on all nodes.").live())
+        .sections(versions.map(|parts| Section::new("Versions", parts).live()))
         .render(&context)
 }
 
@@ -92,6 +107,7 @@ fn details(key: &Key) -> Vec<Part> {
         ("Separators", Cell::name(masking.separators)),
         ("Partial view", Cell::text(partial_view)),
         ("Primary version", Cell::number(u64::from(key.primary_version))),
+        ("Minimum version", Cell::number(u64::from(key.min_version))),
         ("Rotation period", Cell::text(if period.is_empty() { "None" } else { period.as_str() })),
         ("Next rotation", Cell::time(forecast.time).note(if forecast.estimated { "Estimated from usage" } else { "" })),
         ("Usage limit", Cell::text(limit.unwrap_or_default())),
@@ -132,8 +148,8 @@ async fn budgets(context: &Context, name: String) -> Option<Vec<Part>> {
     Some(vec![Part::table("Budgets in use", ["Caller", "Items left", "Budget", "Renews"], rows)])
 }
 
-async fn usage_and_versions(context: &Context, parent: String) -> (Vec<Part>, Option<Vec<Part>>) {
-    let page_token = context.param("page").to_owned();
+async fn usage_and_versions(context: &Context, key: &Key) -> (Vec<Part>, Option<Vec<Part>>) {
+    let (parent, page_token) = (requested_name(context), context.param("page").to_owned());
     let request = ListKeyVersionsRequest { parent, page_size: PAGE_SIZE, page_token, filter: String::new() };
     let list = match context.call(request).await {
         Ok(list) => list,
@@ -148,6 +164,7 @@ async fn usage_and_versions(context: &Context, parent: String) -> (Vec<Part>, Op
         Part::Chart(Chart::new(label, ["Encrypted or signed", "Decrypted or verified", "Refused"], &used))
     };
     let listing = Listing { items: list.versions, next: list.next_page_token };
+    let table = |versions: &[KeyVersion]| table(key, versions);
     (vec![usage], Some(listing.parts(context, table, Part::empty("No versions", "The key has no versions.", ""))))
 }
 
@@ -158,9 +175,16 @@ fn operation_counts(version: &KeyVersion) -> [u64; 3] {
         .map_or([0; 3], |counts| [counts.protect_count, counts.process_count, counts.refused_count])
 }
 
-fn table(versions: &[KeyVersion]) -> Part {
+fn table(key: &Key, versions: &[KeyVersion]) -> Part {
     let rows = versions.iter().map(|version| {
         let state = match version.state() {
+            VersionState::Enabled if key.scheduled_destroy_time.is_some() || !key.enabled => {
+                state(key).note("Applies to the whole key")
+            }
+            VersionState::Enabled if version.version < key.min_version => {
+                Cell::badge(Tone::Neutral, "below minimum").note("Cannot be used")
+            }
+            VersionState::Enabled if version.version == key.primary_version => state(key).note("Primary"),
             VersionState::Enabled => Cell::badge(Tone::Good, "enabled"),
             VersionState::Disabled => Cell::badge(Tone::Warning, "disabled"),
             VersionState::PreActive => Cell::badge(Tone::Info, "pre-active"),

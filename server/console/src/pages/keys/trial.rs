@@ -23,6 +23,7 @@ use crate::pages::view::{Field, Form, Link, Part, Section, Tone};
 struct Values {
     plaintext: String,
     ciphertext: String,
+    context: String,
     message: String,
     signature: String,
     version: String,
@@ -44,6 +45,7 @@ pub(crate) async fn show(context: Context) -> Response {
     let mut values = Values {
         plaintext: param("plaintext"),
         ciphertext: param("ciphertext"),
+        context: param("context") + &param("decryption_context"),
         message: param("message") + &param("signed_message"),
         signature: param("signature"),
         version: param("version"),
@@ -78,11 +80,14 @@ fn form(context: &Context, action: Action, values: &Values) -> Form {
     let form = |command: String| {
         context.change_form(action.name(), &format!("chancery {command} --namespace {namespace}"), None)
     };
+    let pairs = |name: &'static str, label: &'static str| Field::lines(name, label, &values.context).flag("--context");
     match action {
         Action::Encrypt => form(format!("encrypt {key} --armor --in plaintext.txt"))
-            .field(Field::text("plaintext", "Plaintext", &values.plaintext).required()),
+            .field(Field::text("plaintext", "Plaintext", &values.plaintext).required())
+            .field(pairs("context", "Context").hint("Optional, and not secret. One name=value pair on each line.")),
         Action::Decrypt => form("decrypt --in ciphertext.txt".to_owned())
-            .field(Field::lines("ciphertext", "Ciphertext", &values.ciphertext).required()),
+            .field(Field::lines("ciphertext", "Ciphertext", &values.ciphertext).required())
+            .field(pairs("decryption_context", "Original context").hint("The pairs that were given to encrypt it.")),
         Action::Sign => form(format!("crypto sign {key} --in message.txt")).field(
             Field::text("message", "Message", &values.message).required().hint("No line break is added at its end."),
         ),
@@ -103,15 +108,16 @@ async fn execute(context: &Context, action: Action, values: &mut Values) -> Resu
     Ok(match action {
         Action::Encrypt => {
             let plaintext = std::mem::take(&mut values.plaintext).into_bytes();
-            let request = EncryptRequest { name, plaintext, ..Default::default() };
+            let pairs = context.pairs("context", action)?;
+            let request = EncryptRequest { name, plaintext, context: pairs, ..Default::default() };
             let EncryptResponse { ciphertext, version, .. } = context.call(request).await?;
             values.ciphertext = STANDARD.encode(ciphertext);
             vec![done("Encrypted", version, "The ciphertext is now in the Decrypt form.")]
         }
         Action::Decrypt => {
             let ciphertext = decode(&values.ciphertext).map_err(|_| invalid("this is not a ciphertext"))?;
-            let request =
-                DecryptRequest { parent: parent(context.param("ns")), name, ciphertext, ..Default::default() };
+            let (parent, pairs) = (parent(context.param("ns")), context.pairs("decryption_context", action)?);
+            let request = DecryptRequest { parent, name, ciphertext, context: pairs, ..Default::default() };
             let DecryptResponse { plaintext, version, .. } = context.call(request).await?;
             match String::from_utf8(plaintext) {
                 Ok(text) => vec![done("Decrypted", version, "The plaintext is:"), Part::Command(text)],

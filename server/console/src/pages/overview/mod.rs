@@ -1,39 +1,38 @@
 //! The overview page. It has only the sections that the user's roles allow, so a tenant sees its own namespaces.
 
+mod attention;
 mod expiry;
 mod external_authorities;
 mod first_steps;
 mod lasting_root;
-mod metrics;
-
-use std::cmp::Reverse;
+mod usage;
 
 use axum::response::Response;
-use futures::future::join_all;
-use proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeStatus, SiteRecovery, Survival};
-use proto::security::v1::{Finding, ListFindingsRequest};
+use proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeStatus, SiteRecovery};
+use proto::security::v1::{GetSecurityStatusRequest, SecurityStatus};
 use types::Action;
 
+use self::attention::Attention;
 use super::context::{Context, url};
 use super::failure::Failure;
+use super::keys;
 use super::layout::Page;
 use super::navigation::{FINDINGS, IDENTITIES, KEYS, OVERVIEW, parent};
-use super::view::{Cell, Link, Part, Section, Tone, budget, capitalize, enum_name};
-use super::{findings, keys};
+use super::view::{Cell, Part, Section, Tone, budget, capitalize, enum_name, grouped};
 
 /// Maximum number of namespaces for which one section makes a call each.
 const NAMESPACES_MAX: usize = 5;
-const FINDINGS_SHOWN: usize = 5;
 
 pub(crate) async fn show(context: Context) -> Response {
-    let (first_steps, status, security, findings, expiring) = futures::join!(
+    let (first_steps, status, security, attention, expiring) = futures::join!(
         first_steps::section(&context),
         cluster_status(&context),
-        metrics::sections(&context),
-        open_findings(&context),
-        expiry::fetch(&context)
+        security_status(&context),
+        Attention::fetch(&context),
+        expiry::section(&context)
     );
     let cluster = status.as_ref().and_then(|status| status.as_ref().ok());
+    let detection = security.as_ref().and_then(|status| status.as_ref().ok());
     let external = external_authorities::section(&context).await;
     let lasting_root = lasting_root::section(&context).await;
     let description = match cluster {
@@ -41,17 +40,23 @@ pub(crate) async fn show(context: Context) -> Response {
         None => format!("What {} has access to.", context.session.principal),
     };
     Page::main(OVERVIEW, &description)
-        .sections(status.as_ref().map(health))
+        .sections(status.as_ref().map(|status| summary(status, detection)))
         .sections(first_steps)
-        .sections(security.details)
-        .sections(findings)
+        .sections((status.is_some() || FINDINGS.is_offered(&context)).then(|| attention.section(cluster, detection)))
+        .sections(security.iter().flat_map(|security| usage::sections(&context, security)))
         .sections(status.is_none().then(|| roles(&context)))
+        .sections(expiring)
         .sections(status.as_ref().map(nodes))
-        .sections(security.summary)
         .sections(lasting_root)
         .sections(external)
-        .sections(expiring.map(|expiring| expiring.section(cluster)))
         .render(&context)
+}
+
+/// Returns the `parent` of each call that covers what the user may see with `action`, and whether any were left out.
+fn parents(context: &Context, action: Action) -> (Vec<String>, bool) {
+    let is_cluster_wide = context.access.allows(action, "");
+    let namespaces = if is_cluster_wide { vec![String::new()] } else { context.access.namespaces(action) };
+    (namespaces.iter().take(NAMESPACES_MAX).map(|name| parent(name)).collect(), namespaces.len() > NAMESPACES_MAX)
 }
 
 async fn cluster_status(context: &Context) -> Option<Result<ClusterStatus, Failure>> {
@@ -61,35 +66,25 @@ async fn cluster_status(context: &Context) -> Option<Result<ClusterStatus, Failu
     Some(context.call(GetStatusRequest {}).await)
 }
 
-fn health(status: &Result<ClusterStatus, Failure>) -> Section {
+async fn security_status(context: &Context) -> Option<Result<SecurityStatus, Failure>> {
+    if !context.access.allows(Action::GetSecurityStatus, "") {
+        return None;
+    }
+    Some(context.call(GetSecurityStatusRequest { include_usage: true }).await)
+}
+
+/// Returns the tiles that say whether the cluster is healthy, and which losses it would survive.
+fn summary(status: &Result<ClusterStatus, Failure>, security: Option<&SecurityStatus>) -> Section {
     let parts = match status {
-        Ok(status) => {
-            let mut parts = vec![health_notice(status)];
-            parts.extend(status.survival.as_ref().map(survival_notice));
-            if status.clock_time.is_some() {
-                let text = "Certificates and logins can fail. Run `chancery cluster status` for the next steps.";
-                parts.push(Part::notice(Tone::Warning, "The nodes' clocks differ from cluster time", text));
-            }
-            if status.unconfirmed_clock_jump.is_some() {
-                let text = "Scheduled destructions are paused. Run `chancery cluster status` for the next steps.";
-                parts.push(Part::notice(Tone::Warning, "Cluster time has jumped", text));
-            }
-            if status.recovery_start_time.is_some() {
-                let text = "Clients may still trust exposed keys. Run `chancery cluster recovery status` for details.";
-                parts.push(Part::notice(Tone::Warning, "The recovery from a compromise is not finished", text));
-            }
-            if !status.recovered_operators.is_empty() {
-                let text = "No other admin has confirmed it. Run `chancery cluster status` for details.";
-                parts.push(Part::notice(Tone::Warning, "Admin access was recovered with a seal", text));
-            }
-            if !status.expiry_warnings.is_empty() {
-                parts.push(Part::warnings("Renewal is due", &status.expiry_warnings));
-            }
-            parts
-        }
+        Ok(status) => vec![Part::facts([
+            ("Cluster", health(status)),
+            ("If a node fails", node_loss(status)),
+            ("If a site is lost", site_loss(status)),
+            ("Findings", security.map_or(Cell::text(""), open_findings)),
+        ])],
         Err(failure) => failure.parts(),
     };
-    Section { id: "health".to_owned(), ..Section::plain(parts) }.live()
+    Section { id: "health".to_owned(), class: "plain tiles", ..Section::plain(parts) }.live()
 }
 
 fn nodes(status: &Result<ClusterStatus, Failure>) -> Section {
@@ -97,30 +92,50 @@ fn nodes(status: &Result<ClusterStatus, Failure>) -> Section {
         Ok(status) => Part::table("Nodes", ["Node", "State", "Role", "Site", "Lag"], status.nodes.iter().map(node_row)),
         Err(_) => Part::Text("The nodes cannot be loaded.".to_owned()),
     };
-    Section::new("Nodes", vec![part]).half().live()
+    Section::new("Nodes", vec![part]).live()
 }
 
-fn health_notice(status: &ClusterStatus) -> Part {
+fn health(status: &ClusterStatus) -> Cell {
     let (healthy, total) = (status.nodes.iter().filter(|node| node.healthy).count(), status.nodes.len());
-    let tolerance = match status.failures_tolerated {
-        0 => "The cluster tolerates no failure.".to_owned(),
-        1 => "The cluster tolerates the failure of 1 voter.".to_owned(),
-        count => format!("The cluster tolerates the failure of {count} voters."),
-    };
     if status.leader == 0 {
-        Part::notice(Tone::Bad, "No leader", "Changes fail until a majority of the voters is reachable.")
+        Cell::badge(Tone::Bad, "no leader").note("Changes fail until a majority of the voters is reachable.")
     } else if healthy < total {
-        Part::notice(Tone::Warning, &format!("Degraded: {healthy} of {total} nodes are healthy"), tolerance)
+        Cell::badge(Tone::Warning, "degraded").note(format!("{healthy} of {total} nodes are healthy."))
     } else {
-        Part::notice(Tone::Good, "All nodes are healthy", tolerance)
+        Cell::badge(Tone::Good, "healthy").note(format!("All nodes are healthy, and node-{} leads.", status.leader))
     }
 }
 
-fn survival_notice(survival: &Survival) -> Part {
-    let is_safe = survival.site() != SiteRecovery::None && survival.risks.is_empty();
-    let risks: Vec<_> = survival.risks.iter().map(|risk| format!("{}.", capitalize(risk))).collect();
-    let title = format!("The cluster {}", survival.site_summary);
-    Part::notice(if is_safe { Tone::Good } else { Tone::Warning }, &title, risks.join(" "))
+fn node_loss(status: &ClusterStatus) -> Cell {
+    let voters = status.nodes.iter().filter(|node| node.voting).count();
+    match status.failures_tolerated {
+        0 if voters < 3 => Cell::badge(Tone::Warning, "would stop").note("Surviving a failure takes three voters."),
+        0 => Cell::badge(Tone::Warning, "would stop").note("No more voters can fail."),
+        count => Cell::badge(Tone::Good, "keeps serving").note(format!("Any {count} of the {voters} voters can fail.")),
+    }
+}
+
+fn site_loss(status: &ClusterStatus) -> Cell {
+    let Some(survival) = &status.survival else { return Cell::text("") };
+    let (tone, outcome) = match survival.site() {
+        SiteRecovery::Automatic => (Tone::Good, "keeps serving"),
+        SiteRecovery::Promotion => (Tone::Info, "manual failover"),
+        SiteRecovery::Restore => (Tone::Info, "needs a restore"),
+        SiteRecovery::None | SiteRecovery::Unspecified => (Tone::Warning, "could lose keys"),
+    };
+    Cell::badge(tone, outcome).note(format!("It {}.", survival.site_summary.replace('`', "\"")))
+}
+
+fn open_findings(status: &SecurityStatus) -> Cell {
+    let badge = match status.open_finding_count {
+        0 => Cell::badge(Tone::Good, "none open"),
+        count => Cell::badge(Tone::Warning, &format!("{} open", grouped(count))),
+    };
+    badge.note(match status.contained_count {
+        0 => "No identity is contained.".to_owned(),
+        1 => "1 identity is contained.".to_owned(),
+        count => format!("{} identities are contained.", grouped(count)),
+    })
 }
 
 fn node_row(node: &NodeStatus) -> [Cell; 5] {
@@ -140,44 +155,6 @@ fn node_row(node: &NodeStatus) -> [Cell; 5] {
     let role = enum_name(node.role().as_str_name(), "NODE_ROLE_").replace("unspecified", "unknown");
     let name = Cell::text(format!("node-{}", node.node)).note(&node.api_address);
     [name, state, Cell::text(capitalize(&role)), Cell::text(&node.site), Cell::number(node.lag)]
-}
-
-async fn open_findings(context: &Context) -> Option<Section> {
-    if !FINDINGS.is_offered(context) {
-        return None;
-    }
-    let is_cluster_wide = context.access.allows(Action::ListFindings, "");
-    let namespaces =
-        if is_cluster_wide { vec![String::new()] } else { context.access.namespaces(Action::ListFindings) };
-    let mut calls = Vec::new();
-    for namespace in namespaces.iter().take(NAMESPACES_MAX) {
-        let filter = "state = open".to_owned();
-        let request = ListFindingsRequest { parent: parent(namespace), filter, ..Default::default() };
-        calls.push(context.call(request));
-    }
-    let (mut open, mut parts) = (Vec::<Finding>::new(), Vec::<Part>::new());
-    let mut has_more = namespaces.len() > NAMESPACES_MAX;
-    for result in join_all(calls).await {
-        match result {
-            Ok(list) => {
-                has_more |= !list.next_page_token.is_empty();
-                open.extend(list.findings);
-            }
-            Err(failure) => parts.extend(failure.parts()),
-        }
-    }
-    open.sort_by_key(|finding| Reverse(finding.create_time.map(|time| time.seconds)));
-    has_more |= open.len() > FINDINGS_SHOWN;
-    open.truncate(FINDINGS_SHOWN);
-    if !open.is_empty() {
-        parts.push(findings::table(&open));
-    }
-    if has_more {
-        parts.push(Part::Text("This list is not complete. The Findings page has all of them.".to_owned()));
-    } else if parts.is_empty() {
-        parts.push(findings::none_open());
-    }
-    Some(Section::new("Open findings", parts).links([Link::new("View all", FINDINGS.path)]).live())
 }
 
 /// Lists the user's roles, with a link to what each gives access to.

@@ -18,6 +18,8 @@ pub(crate) enum Kind {
     /// A dash, for a value that is not set.
     Absent,
     Text,
+    /// A sentence in which text between backticks is code.
+    Prose,
     /// An identifier, in a monospace font.
     Name,
     Number,
@@ -40,6 +42,11 @@ pub(crate) enum Tone {
 impl Cell {
     pub(crate) fn text(text: impl Into<String>) -> Self {
         Self::new(Kind::Text, text.into())
+    }
+
+    /// Shows a message from the API as a sentence.
+    pub(crate) fn prose(message: &str) -> Self {
+        Self::new(Kind::Prose, format!("{}.", capitalize(message)))
     }
 
     pub(crate) fn name(name: impl Into<String>) -> Self {

@@ -81,12 +81,13 @@ impl Form {
 
 /// A labeled input.
 pub(crate) struct Field {
-    pub(crate) name: &'static str,
-    pub(crate) label: &'static str,
+    pub(crate) name: String,
+    pub(crate) label: String,
     pub(crate) value: String,
     pub(crate) control: Control,
     pub(crate) placeholder: String,
-    pub(crate) hint: &'static str,
+    /// Text between backticks is shown as code.
+    pub(crate) hint: String,
     pub(crate) is_required: bool,
     /// The option that passes the value to the form's command. It is empty for a positional argument.
     pub(crate) flag: Option<&'static str>,
@@ -107,32 +108,32 @@ pub(crate) struct Choice {
 }
 
 impl Field {
-    pub(crate) fn text(name: &'static str, label: &'static str, value: &str) -> Self {
-        let (value, control) = (value.to_owned(), Control::Input("text"));
-        Self { name, label, value, control, placeholder: String::new(), hint: "", is_required: false, flag: None }
+    pub(crate) fn text(name: &str, label: &str, value: &str) -> Self {
+        let [name, label, value, placeholder, hint] = [name, label, value, "", ""].map(str::to_owned);
+        Self { name, label, value, control: Control::Input("text"), placeholder, hint, is_required: false, flag: None }
     }
 
     /// Creates the field that the `/` key focuses.
-    pub(crate) fn search(name: &'static str, label: &'static str, value: &str) -> Self {
+    pub(crate) fn search(name: &str, label: &str, value: &str) -> Self {
         Self { control: Control::Input("search"), ..Self::text(name, label, value) }
     }
 
-    pub(crate) fn time(name: &'static str, label: &'static str, value: &str) -> Self {
+    pub(crate) fn time(name: &str, label: &str, value: &str) -> Self {
         Self { control: Control::Input("datetime-local"), ..Self::text(name, label, value) }
     }
 
-    pub(crate) fn lines(name: &'static str, label: &'static str, value: &str) -> Self {
+    pub(crate) fn lines(name: &str, label: &str, value: &str) -> Self {
         Self { control: Control::Lines, ..Self::text(name, label, value) }
     }
 
     /// Creates a drop-down list of names.
-    pub(crate) fn names(name: &'static str, label: &'static str, selected: &str, names: &[impl AsRef<str>]) -> Self {
+    pub(crate) fn names(name: &str, label: &str, selected: &str, names: &[impl AsRef<str>]) -> Self {
         let choices: Vec<_> = names.iter().map(|name| (name.as_ref(), name.as_ref())).collect();
         Self::select(name, label, selected, &choices)
     }
 
     /// Creates a drop-down list. Each choice is a value and its label. The first is the default.
-    pub(crate) fn select(name: &'static str, label: &'static str, selected: &str, choices: &[(&str, &str)]) -> Self {
+    pub(crate) fn select(name: &str, label: &str, selected: &str, choices: &[(&str, &str)]) -> Self {
         let selected = choices.iter().find(|(value, _)| *value == selected).or(choices.first());
         let selected = selected.map_or("", |(value, _)| value);
         let choices = choices.iter().map(|&(value, label)| Choice {
@@ -147,8 +148,18 @@ impl Field {
         Self { placeholder: placeholder.to_owned(), ..self }
     }
 
-    pub(crate) fn hint(self, hint: &'static str) -> Self {
-        Self { hint, ..self }
+    pub(crate) fn hint(self, hint: &str) -> Self {
+        Self { hint: hint.to_owned(), ..self }
+    }
+
+    /// Returns the pieces of the hint, and whether they are code.
+    pub(crate) fn hint_pieces(&self) -> Vec<(&str, bool)> {
+        self.hint.split('`').zip([false, true].into_iter().cycle()).collect()
+    }
+
+    /// Returns the height of a text area, in lines.
+    pub(crate) fn rows(&self) -> usize {
+        (self.value.lines().count() + 1).clamp(3, 24)
     }
 
     pub(crate) fn required(self) -> Self {

@@ -98,7 +98,11 @@ impl Part {
         headers: [&'static str; N],
         rows: impl IntoIterator<Item = [Cell; N]>,
     ) -> Self {
-        let rows: Vec<Vec<Cell>> = rows.into_iter().map(Vec::from).collect();
+        Self::table_of(label, headers.map(str::to_owned).into(), rows.into_iter().map(Vec::from).collect())
+    }
+
+    /// Creates a table whose columns are known only at run time.
+    pub(crate) fn table_of(label: &str, headers: Vec<String>, rows: Vec<Vec<Cell>>) -> Self {
         let is_numeric = |index: usize| rows.first().and_then(|row| row.get(index)).is_some_and(Cell::is_number);
         let columns = headers.into_iter().enumerate();
         let columns = columns.map(|(index, label)| Column { label, is_numeric: is_numeric(index) }).collect();
@@ -143,7 +147,7 @@ pub(crate) struct Table {
 }
 
 pub(crate) struct Column {
-    pub(crate) label: &'static str,
+    pub(crate) label: String,
     pub(crate) is_numeric: bool,
 }
 

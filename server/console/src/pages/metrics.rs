@@ -1,36 +1,29 @@
-//! The overview's sections about detection, with the seven security metrics (docs/operate/detection.md).
+//! The page with the seven security metrics and the detector's health (docs/operate/detection.md).
 
+use axum::response::Response;
 use proto::security::v1::{GetSecurityStatusRequest, IncidentMetrics, Latency, Proportion, SecurityStatus};
-use types::Action;
 
-use crate::pages::context::Context;
-use crate::pages::responses;
-use crate::pages::view::{Cell, Metric, Part, Section, Tone, capitalize, duration, grouped};
+use super::context::Context;
+use super::layout::Page;
+use super::navigation::METRICS;
+use super::responses;
+use super::view::{Cell, Metric, Part, Section, Tone, capitalize, duration, grouped};
 
 /// The number of uncovered services that are listed.
 const UNCOVERED_SHOWN: usize = 10;
 
-/// The sections. Both are `None` if the user may not read the security status.
-pub(super) struct Sections {
-    pub(super) summary: Option<Section>,
-    pub(super) details: Option<Section>,
-}
-
-pub(super) async fn sections(context: &Context) -> Sections {
-    if !context.access.allows(Action::GetSecurityStatus, "") {
-        return Sections { summary: None, details: None };
-    }
-    let status = context.call(GetSecurityStatusRequest {}).await;
+pub(crate) async fn show(context: Context) -> Response {
+    let status = context.call(GetSecurityStatusRequest::default()).await;
     let (summary, details) = match status {
         Ok(status) => (summary(&status), details(&status)),
         Err(failure) => (failure.parts(), vec![Part::Text("The metrics cannot be loaded.".to_owned())]),
     };
     let description = "Real incidents in the last 30 days, without drills. Automated responses and false positives \
                        count only resolved findings.";
-    Sections {
-        summary: Some(Section::new("Detection and response", summary).half().live()),
-        details: Some(Section::new("Security metrics", details).description(description).live()),
-    }
+    Page::main(METRICS, "How quickly and how accurately attacks are detected and contained.")
+        .section(Section::new("Detection and response", summary).live())
+        .section(Section::new("Metrics", details).description(description).live())
+        .render(&context)
 }
 
 fn summary(status: &SecurityStatus) -> Vec<Part> {

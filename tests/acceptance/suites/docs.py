@@ -146,7 +146,7 @@ class OneNode(unittest.TestCase):
                 self.prepare(host)
             self.fail_to_install()
             self.initialize_running_nodes()
-            self.follow("Create the node", "Use it")
+            self.follow("Create the node", "Use it", "Connect an application")
             self.restart_as_a_service()
             self.lose_the_machine()
             self.follow("Restore it")

@@ -37,7 +37,7 @@ fn documented_commands_parse() {
     let commands: Vec<&str> = commands.collect();
     assert!(commands.len() >= 7, "too few commands found: {commands:?}");
     for command in commands {
-        let words = command.split_whitespace().take_while(|word| !matches!(*word, "<" | "#"));
+        let words = command.split_whitespace().take_while(|word| !matches!(*word, "<" | ">" | "#"));
         assert_parses(words.map(|word| word.trim_matches(['\'', '"'])));
     }
 }

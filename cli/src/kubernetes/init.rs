@@ -66,15 +66,18 @@ struct InitView {
     pins_published: bool,
     #[serde(skip)]
     dry_run: bool,
+    #[serde(skip)]
+    has_agents: bool,
 }
 
 impl Show for InitView {
     fn text(&self) -> String {
         let Self { cluster_id, cluster_key_hash, .. } = self;
         if !self.dry_run {
+            let agents = if self.has_agents { ", and its agents can enroll" } else { "" };
             return format!(
-                "cluster {cluster_id} has {}, and its agents can enroll\nsave the cluster key hash, which a restore \
-                 needs to verify backups: {cluster_key_hash}",
+                "cluster {cluster_id} has {}{agents}\nsave the cluster key hash, which a restore needs to verify \
+                 backups: {cluster_key_hash}",
                 counted(self.nodes, "healthy node")
             );
         }
@@ -96,6 +99,7 @@ pub(super) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
     let mut view = InitView { nodes: pods.len() as u64, dry_run: context.dry_run(), ..InitView::default() };
     let is_new_cluster = pods.iter().all(|pod| pod.node.is_none());
     view.initialized = is_new_cluster;
+    view.has_agents = kubectl.has_agents().await?;
     let admins = admins.read(is_new_cluster)?;
     let Some(first) = pods.iter_mut().find(|pod| is_new_cluster || pod.node.is_some()) else {
         return Err(Failure::new(Exit::Conflict, "the release's StatefulSet has no replicas"));
@@ -104,7 +108,7 @@ pub(super) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
         new_cluster.check(kubectl, context).await?;
         let joined = pods.into_iter().skip(1).map(|pod| pod.name).collect();
         let view = InitView { joined, approvals_enabled: !admins.is_empty(), ..view };
-        return context.print(&InitView { attestor_created: true, pins_published: true, ..view });
+        return context.print(&InitView { attestor_created: view.has_agents, pins_published: true, ..view });
     }
     let config = if is_new_cluster {
         let config = new_cluster.initialize(&first.name, kubectl, context).await?;
@@ -134,7 +138,7 @@ pub(super) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
             wait_for_node(&pod.name, &client, *wait).await?;
         }
     }
-    view.attestor_created = create_attestor(&client, kubectl, context).await?;
+    view.attestor_created = view.has_agents && create_attestor(&client, kubectl, context).await?;
     view.approvals_enabled = admins::enroll(admins, &client, key, view.dry_run).await?;
     view.pins_published = publish_pins(&client, key, kubectl, context).await?;
     // Do this while the tunnel is open.

@@ -44,6 +44,11 @@ impl Kubectl {
         Ok((0..replicas).map(|ordinal| format!("{}-{ordinal}", self.release)).collect())
     }
 
+    /// Returns whether the release has agents, which the value `agents.enabled` can turn off.
+    pub(super) async fn has_agents(&self) -> Result<bool, Failure> {
+        Ok(self.get("daemonset", &format!("{}-agent", self.release)).await?.is_some())
+    }
+
     /// Returns the `sub` claim of the agents' service account tokens.
     pub(super) fn agent_subject(&self) -> String {
         format!("system:serviceaccount:{}:{}-agent", self.kube_namespace, self.release)

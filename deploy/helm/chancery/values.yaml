@@ -49,6 +49,15 @@ console:
   # The URL at which browsers reach the API port, if that is through a load balancer.
   url: ""
 
+web:
+  # Serves the SPIFFE federation bundle and OpenID Connect discovery on port 7446 of the Service
+  # (docs/operate/identities.md). Put `issuer` and the other settings of [web] in `nodes.config`.
+  enabled: false
+
+pki:
+  # Serves CRLs, OCSP and CA certificates over plain HTTP on port 8080 of the Service (docs/operate/pki.md).
+  enabled: false
+
 vault:
   # Serves the Vault-compatible API on port 8200 of the Service (docs/operate/vault-migration.md).
   enabled: false
@@ -61,7 +70,7 @@ kmip:
   # Serves KMIP on port 5696 of the Service (docs/operate/kmip.md).
   enabled: false
 
-# The Service for the API and the console. It leads to the nodes that are ready.
+# The Service for the API, the console and the ports above. It leads to the nodes that are ready.
 service:
   type: ClusterIP
   annotations: {}
@@ -70,6 +79,14 @@ networkPolicy:
   enabled: true
   # Peers that may read /metrics, such as [{ namespaceSelector: { matchLabels: { name: monitoring } } }].
   metricsFrom: []
+
+# Lets the Prometheus Operator find the nodes, agents and CSI drivers. Also set `networkPolicy.metricsFrom`.
+serviceMonitor:
+  enabled: false
+  # The labels that the `serviceMonitorSelector` of your Prometheus requires.
+  labels: {}
+  # Defaults to the scrape interval of your Prometheus.
+  interval: ""
 
 nodes:
   # 3, 5 or 7. Each needs its own Kubernetes node.
@@ -98,6 +115,10 @@ nodes:
 
 # The agent and the CSI driver, which run on every Linux node.
 agents:
+  # If false, neither is installed. No pod then runs as root or mounts a host's directory, and pods get no SVIDs.
+  enabled: true
+  # If false, the privileged CSI driver is not installed, and pods must mount /run/chancery as a hostPath volume.
+  csiDriver: true
   kubeletDir: /var/lib/kubelet
   # A ConfigMap whose key `ca.crt` verifies the kubelets' serving certificates.
   kubeletCaConfigMap: kube-root-ca.crt

@@ -84,3 +84,39 @@ impl Environment<'_> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use crate::Settings;
+
+    /// Returns the settings whose names contain `listen`, as `table.name`. The debug output also has unset ones.
+    fn listener_settings() -> BTreeSet<String> {
+        let settings = Settings::from_toml(include_str!("../../../deploy/conf/chancery_full.toml")).expect("valid");
+        let text = format!("{settings:#?}");
+        let (mut table, mut listeners) = ("", BTreeSet::new());
+        for (field, _) in text.lines().filter_map(|line| line.strip_prefix("    ")?.split_once(": ")) {
+            if !field.starts_with(' ') {
+                table = field;
+            }
+            if field.contains("listen") {
+                listeners.insert(format!("{table}.{}", field.trim_start()));
+            }
+        }
+        listeners
+    }
+
+    #[test]
+    fn helm_chart_knows_every_listener() {
+        let lines = include_str!("../../../deploy/helm/chancery/listeners.yaml").lines();
+        let mut known = BTreeSet::new();
+        for (table, _) in lines.filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(':')) {
+            let variable = format!("CHANCERY_{}_LISTEN", table.to_uppercase());
+            let lookup = |name: &str| (name == variable).then(|| "not an address".to_owned());
+            assert!(Settings::default().apply_variables(&lookup).is_err(), "the server does not read {variable}");
+            known.insert(format!("{table}.listen"));
+        }
+        assert_eq!(known, listener_settings(), "update deploy/helm/chancery/listeners.yaml");
+    }
+}

@@ -6,6 +6,7 @@ from . import tools
 
 KUBERNETES_VERSION = "1.34.3"
 HELM_VERSION = "3.19"
+PROMETHEUS_OPERATOR_VERSION = "v0.85.0"
 RUNTIME_PACKAGES = ["containerd", "runc", "containernetworking-plugins", "catatonit", "busybox", "iptables"]
 
 
@@ -33,6 +34,15 @@ def runtime():
         wrapper.write_text(f'#!/bin/sh\n{variables} exec {root}/usr/sbin/xtables-nft-multi {name} "$@"\n')
         wrapper.chmod(0o755)
     return root
+
+
+@functools.cache
+def service_monitor_crd():
+    """The Prometheus Operator's definition of a ServiceMonitor. Go downloads the module, and compiles nothing."""
+    module = f"github.com/prometheus-operator/prometheus-operator@{PROMETHEUS_OPERATOR_VERSION}"
+    tools._go("mod", "download", module, module=tools.TARGET)
+    directory = tools.TARGET / "go/mod" / module / "example/prometheus-operator-crd"
+    return directory / "monitoring.coreos.com_servicemonitors.yaml"
 
 
 def _conda(name, packages):

@@ -1,6 +1,7 @@
 """Installs and operates the Helm chart on a real Kubernetes, as docs/operate/kubernetes.md says."""
 
 import contextlib
+import functools
 import json
 import os
 import shutil
@@ -8,7 +9,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 
-from harness import tools
+from harness import kubernetes_tools, tools
 from harness.cluster import Cluster
 from harness.kubernetes import NODES, Kubernetes, images
 from harness.process import CommandFailed, run, step
@@ -17,24 +18,32 @@ from suites.kubernetes_kms import KmsPlugin, TokenReview  # noqa: F401
 
 # A directory in which Kubernetes keeps running for the next run.
 KEPT = os.environ.get("KUBERNETES_DIR")
+CLIENT_PORTS = {"api": 7443, "web": 7446, "pki": 8080, "vault": 8200, "aws": 7449, "kmip": 5696}
+CURL = "curl --silent --show-error --fail --noproxy '*' --max-time 10"
 
 
-class Chart(unittest.TestCase):
-    """The tests share one installation, and each relies on those before it."""
+@functools.cache
+def shared_kubernetes():
+    kubernetes = Kubernetes(KEPT or tools.TARGET / "kubernetes-state")
+    if not KEPT:
+        unittest.addModuleCleanup(shared_kubernetes.cache_clear)
+        unittest.addModuleCleanup(lambda: kubernetes.stop() or shutil.rmtree(kubernetes.state))
+    if not kubernetes.is_running():
+        kubernetes.start()
+    kubernetes.load_images()
+    return kubernetes
+
+
+class Installation(unittest.TestCase):
+    """The tests of a subclass share one installation, and each relies on those before it."""
 
     @classmethod
     def setUpClass(cls):
         cls.has_failed = False
         stack = contextlib.ExitStack()
         cls.addClassCleanup(stack.close)
-        kubernetes = cls.kubernetes = Kubernetes(KEPT or tools.TARGET / "kubernetes-state")
-        if not KEPT:
-            stack.callback(lambda: kubernetes.stop() or shutil.rmtree(kubernetes.state))
-        if kubernetes.is_running():
-            uninstall(kubernetes)
-        else:
-            kubernetes.start()
-        kubernetes.load_images()
+        kubernetes = cls.kubernetes = shared_kubernetes()
+        uninstall(kubernetes)
         kubernetes.create_volumes(3)
         kubernetes.kubectl("taint", "--overwrite", "node", "n3", "dedicated=test:NoSchedule")
         cls.scratch = Cluster()
@@ -47,6 +56,10 @@ class Chart(unittest.TestCase):
         if len(result.failures + result.errors) > problems:
             type(self).has_failed = True
             self.release.save_logs()
+
+
+class Chart(Installation):
+    """The default installation."""
 
     def test_01_five_commands_install(self):
         release, commands = self.release, blocks("Install")
@@ -209,7 +222,7 @@ class Chart(unittest.TestCase):
         uids = lambda: {pod["metadata"]["uid"] for part in ("node", "agent") for pod in release.pods(part).values()}
         before, calls = uids(), 0
         self.kubernetes.tag_image(images.CHANCERY, f"{images.CHANCERY}-next")
-        release.write_values("image: { repository: registry.example.org/chancery, tag: 0.1.0-next }")
+        release.write_values(f"image: {{ repository: registry.example.org/chancery, tag: {images.VERSION}-next }}")
         with ThreadPoolExecutor() as pool:
             upgrade = pool.submit(release.shell, blocks("Upgrade")[0])
             while not upgrade.done():
@@ -286,6 +299,132 @@ class Chart(unittest.TestCase):
 
         wait_for("the allowed request", lambda: self.call("caller") == "hello\n")
         wait_for("the denied request", is_denied)
+
+
+class ChartOptions(Installation):
+    """An installation with every listener and the ServiceMonitors, which starts without agents."""
+
+    def write_values(self, agents):
+        listeners = "".join(f"{name}: {{ enabled: true }}\n" for name in CLIENT_PORTS if name != "api")
+        self.release.write_values(listeners + blocks("Collect metrics", "yaml")[0] + agents)
+
+    def test_1_installs_without_agents_in_restricted_namespace(self):
+        release = self.release
+        self.kubernetes.kubectl("apply", "--server-side", "--filename", kubernetes_tools.service_monitor_crd())
+        self.write_values(blocks("Install without agents", "yaml")[0])
+        *prepare, install, init = blocks("Install")
+        release.shell("".join(prepare))
+        release.kubectl("label", "namespace", "chancery", "pod-security.kubernetes.io/enforce=restricted")
+        release.kubectl("wait", "--for=condition=Established", "crd/servicemonitors.monitoring.coreos.com")
+        release.shell(install)
+
+        step("the ServiceMonitor finds nodes that are not ready")
+        self.assert_metrics({"node": "chancery_ready 0"})
+        self.assertIn("has 3 healthy nodes\n", release.shell(init))
+        release.connect_bob()
+        kinds = "daemonsets,csidrivers,clusterroles,clusterrolebindings"
+        self.assertEqual(release.get(kinds, "--selector=app.kubernetes.io/name=chancery")["items"], [])
+        self.assertEqual(release.json("agent", "attestor", "list"), [])
+
+    def test_2_every_listener_is_exposed(self):
+        release = self.release
+        ports = lambda spec, key="port": {each["name"]: each[key] for each in spec["ports"]}
+        service, pod = release.get("service", "chancery")["spec"], release.get("pod", PODS[0])["spec"]
+        self.assertEqual(ports(service), CLIENT_PORTS)
+        self.assertEqual(ports(release.get("service", PODS[0])["spec"]), CLIENT_PORTS | {"peer": 7444})
+        self.assertEqual(ports(pod["containers"][0], "containerPort"), CLIENT_PORTS | {"peer": 7444, "health": 7445})
+        rules = release.get("networkpolicy", "chancery")["spec"]["ingress"]
+        peers = {each["port"]: rule.get("from") for rule in rules for each in rule["ports"]}
+        nodes = {"podSelector": {"matchLabels": service["selector"]}}
+        prometheus = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}
+        self.assertEqual(peers, dict.fromkeys(CLIENT_PORTS.values()) | {7444: [nodes], 7445: [prometheus]})
+
+        step("each port answers through the Service")
+        address, name = service["clusterIP"], "chancery.chancery.svc"
+        release.shell(blocks("Expose more ports")[0], CHANCERY_ADDR=release.addresses())
+        for listener in ("api", "vault", "aws", "kmip"):
+            # KMIP ends the handshake after the server's certificate, because this client has none.
+            command = f"openssl s_client -connect {address}:{CLIENT_PORTS[listener]} -servername {name}"
+            command += f" -verify_hostname {name} -CAfile chancery-ca.pem || true"
+            wait_for(listener, lambda: f"Verified peername: {name}" in release.shell(command), timeout=60)
+        self.assertIn("x509-svid", release.shell(f"{CURL} --insecure https://{address}:7446/bundle"))
+        self.assertRaisesRegex(CommandFailed, "error: 404", release.shell, f"{CURL} http://{address}:8080/pki/a/1.crl")
+
+    def test_3_agents_can_be_added_and_monitored(self):
+        release = self.release
+        release.kubectl("label", "namespace", "chancery", "pod-security.kubernetes.io/enforce-")
+        self.write_values("agents: { enabled: true }")
+        release.shell(blocks("Upgrade")[0])
+        self.assertIn("its agents can enroll", release.shell("chancery kubernetes init"))
+        samples = {"agent": "chancery_agent_connected 1", "csi-driver": "chancery_csi_driver_ready 1"}
+        self.assert_metrics(samples | {"node": "chancery_ready 1"})
+
+        step("the API server knows every field of the chart")
+        validate = "kubectl apply --server-side --force-conflicts --dry-run=server --validate=strict --filename=-"
+        manifest = "helm get manifest chancery -n chancery"
+        release.shell(f"{manifest} | {validate}")
+        misspelled = f"{manifest} | sed s/relabelings/relabellings/ | {validate}"
+        self.assertRaisesRegex(CommandFailed, r"\.relabellings", release.shell, misspelled)
+
+    def assert_metrics(self, samples):
+        """Checks that exactly these components have a ServiceMonitor, and that three targets of each have the sample."""
+        monitors = {each["metadata"]["name"]: each for each in self.release.get("servicemonitors")["items"]}
+        self.assertEqual(set(monitors), {f"chancery-{component}" for component in samples})
+        for component, sample in samples.items():
+            monitor = monitors[f"chancery-{component}"]
+            self.assertEqual(monitor["metadata"]["labels"]["release"], "prometheus")
+            wait_for(sample, lambda: [sample in text.splitlines() for text in self.scrape(monitor)] == [True] * 3)
+
+    def scrape(self, monitor):
+        """Follows a ServiceMonitor to its targets, and yields their metrics. A slice has the labels of its Service."""
+        selector = ",".join(map("=".join, monitor["spec"]["selector"]["matchLabels"].items()))
+        (endpoint,) = monitor["spec"]["endpoints"]
+        for targets in self.release.get("endpointslices", "--selector", selector)["items"]:
+            for target in targets.get("endpoints") or []:
+                (port,) = (each["port"] for each in targets["ports"] if each["name"] == endpoint["port"])
+                yield self.release.shell(f"{CURL} http://{target['addresses'][0]}:{port}/metrics")
+
+
+class ChartTemplates(unittest.TestCase):
+    """Renders the chart without a cluster."""
+
+    def render(self, **values):
+        values |= {"image": {"repository": "chancery"}, "seal": {"existingSecret": "unseal"}}
+        values |= {"backup": {"url": "s3://backups", "recipients": ["age1a"]}}
+        options = ["--namespace=keys", "--kube-version", kubernetes_tools.KUBERNETES_VERSION, "--values=-"]
+        chart = tools.REPOSITORY / "deploy/helm/chancery"
+        return run(kubernetes_tools.helm(), "template", "kms", chart, *options, input=json.dumps(values))
+
+    def test_optional_listeners_are_off_by_default(self):
+        self.assertNotRegex(self.render(), r"\b(7446|8080|8200|7449|5696)\b")
+
+    def test_listener_in_the_nodes_settings_is_exposed(self):
+        port_lines = lambda text: [line for line in text.splitlines() if "ports:" in line or "containerPort" in line]
+        expected = port_lines(self.render(pki={"enabled": True}))
+        variable = {"name": "CHANCERY_PKI_LISTEN", "value": "[::]:8080"}
+        for nodes in ({"config": "[pki]\nlisten = '[::]:8080'"}, {"env": [variable]}):
+            text = self.render(nodes=nodes)
+            self.assertEqual(port_lines(text), expected)
+            self.assertNotIn("0.0.0.0:8080", text)
+
+    def test_settings_that_cannot_work_are_refused(self):
+        for values, message in [
+            ({"nodes": {"config": "[web]\nlisten = '127.0.0.1:7446'"}}, "use 0.0.0.0:7446"),
+            ({"nodes": {"env": [{"name": "CHANCERY_API_LISTEN", "value": "0.0.0.0:443"}]}}, "use 0.0.0.0:7443"),
+            ({"nodes": {"config": "[log]\nlevel = 'debug'"}}, "must not repeat"),
+            ({"nodes": {"config": "[web"}}, "must be valid TOML"),
+            ({"serviceMonitor": {"enabled": True}}, "set networkPolicy.metricsFrom"),
+        ]:
+            self.assertRaisesRegex(CommandFailed, message, self.render, **values)
+
+    def test_agents_without_csi_driver_are_not_privileged(self):
+        text = self.render(agents={"csiDriver": False})
+        self.assertEqual(text.count("kind: DaemonSet"), 1)
+        self.assertNotRegex(text, "kind: CSIDriver|privileged: true")
+
+    def test_job_matches_the_alerts_for_any_release_name(self):
+        text = self.render(serviceMonitor={"enabled": True}, networkPolicy={"enabled": False})
+        self.assertIn("replacement: keys/chancery-kms-node\n", text)
 
 
 def node_ids(status):

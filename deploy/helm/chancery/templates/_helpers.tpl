@@ -18,6 +18,56 @@ nodes' Services, the agents' service account and the ConfigMap that it creates f
 {{- fail "backup.existingClaim must be ReadWriteMany, because all nodes share one destination" }}
 {{- end }}
 {{- end }}
+{{- if and .Values.serviceMonitor.enabled .Values.networkPolicy.enabled (not .Values.networkPolicy.metricsFrom) }}
+{{- fail "the NetworkPolicy would block the ServiceMonitor: set networkPolicy.metricsFrom to select Prometheus" }}
+{{- end }}
+{{- with (include "chancery.nodeConfig" . | fromToml).Error }}
+{{- fail (printf "nodes.config must be valid TOML, and must not repeat [seal], [backup], [console] or [log]: %s" .) }}
+{{- end }}
+{{- end }}
+
+{{/*
+The entries of listeners.yaml that are turned on, as JSON. An address in nodes.config or nodes.env also turns a listener
+on. Otherwise the entry gets a `variable`, in which the chart passes the address.
+*/}}
+{{- define "chancery.listeners" -}}
+{{- $enabled := dict }}
+{{- range $name, $listener := .Files.Get "listeners.yaml" | fromYaml }}
+  {{- if eq $listener.from "loopback" }}{{ continue }}{{ end }}
+  {{- $variable := printf "CHANCERY_%s_LISTEN" (upper $name) }}
+  {{- $address := dig $name "listen" "" (fromToml $.Values.nodes.config) }}
+  {{- range $.Values.nodes.env }}
+    {{- if eq .name $variable }}{{ $address = .value | default "an unknown address" }}{{ end }}
+  {{- end }}
+  {{- $expected := printf "0.0.0.0:%v" $listener.port }}
+  {{- if has $address (list $expected (printf "[::]:%v" $listener.port)) }}
+    {{- $_ := set $enabled $name $listener }}
+  {{- else if $address }}
+    {{- fail (printf "cannot expose %s.listen at %v: use %s in nodes.config or nodes.env" $name $address $expected) }}
+  {{- else if or (not $listener.optional) (get $.Values $name).enabled }}
+    {{- $_ := set $enabled $name (set $listener "variable" $variable) }}
+  {{- end }}
+{{- end }}
+{{- toJson $enabled }}
+{{- end }}
+
+{{/* The ports of a Service, as JSON. Takes a list of the root context and the values of `from` to include. */}}
+{{- define "chancery.servicePorts" -}}
+{{- $ports := list }}
+{{- range $name, $listener := include "chancery.listeners" (first .) | fromJson }}
+  {{- if has $listener.from (rest $) }}{{ $ports = append $ports (dict "name" $name "port" $listener.port) }}{{ end }}
+{{- end }}
+{{- toJson $ports }}
+{{- end }}
+
+{{/* The metrics ports of the agent and the CSI driver, as JSON. A component that is not installed has no entry. */}}
+{{- define "chancery.agentPorts" -}}
+{{- $ports := dict }}
+{{- if .Values.agents.enabled }}
+  {{- $_ := set $ports "agent" 7450 }}
+  {{- if .Values.agents.csiDriver }}{{ $_ := set $ports "csi-driver" 7445 }}{{ end }}
+{{- end }}
+{{- toJson $ports }}
 {{- end }}
 
 {{/* Takes a list of the root context and a component. */}}
@@ -94,10 +144,6 @@ list of the root context, the file's name and the container's resources.
 
 {{- define "chancery.nodeConfig" -}}
 {{- $s3 := dict "endpoint" .Values.s3.endpoint "region" .Values.s3.region "ca_file" .Values.s3.caFile -}}
-[health]
-# The kubelet's probes come from outside the pod. The NetworkPolicy controls all other access.
-listen = "0.0.0.0:7445"
-
 [seal]
 {{- if .Values.seal.existingSecret }}
 type = "passphrase"
@@ -129,7 +175,7 @@ format = "json"
 # Each agent picks one of these at random. It uses any other nodes only while none of these responds.
 addr = [
 {{- range until 3 }}
-  "{{ $.Release.Name }}-{{ . }}.{{ $.Release.Namespace }}.svc:7443",
+  "{{ $.Release.Name }}-{{ . }}.{{ $.Release.Namespace }}.svc:{{ (include "chancery.listeners" $ | fromJson).api.port }}",
 {{- end }}
 ]
 attestor = "k8s"

@@ -1,3 +1,4 @@
+{{- if .Values.agents.enabled -}}
 # The agent on every Kubernetes node. Its pods wait for the ConfigMap that `chancery kubernetes init` creates.
 {{- $name := printf "%s-agent" .Release.Name }}
 {{- $labels := include "chancery.labels" (list . "agent") }}
@@ -99,3 +100,4 @@ metadata: { name: {{ $name }}, labels: {{ $labels }} }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }} }
 subjects:
   - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if and .Values.agents.enabled .Values.agents.csiDriver -}}
 # The CSI driver, which mounts the agent's socket into pods that may not use hostPath. It has its own pods, so that
 # workloads can start and stop while the agent is down.
 {{- $labels := include "chancery.labels" (list . "csi-driver") }}
@@ -47,3 +48,4 @@ spec:
         - { name: socket, hostPath: { path: /run/chancery, type: DirectoryOrCreate } }
         - { name: pods, hostPath: { path: {{ $kubelet }}/pods, type: Directory } }
         - { name: registry, hostPath: { path: {{ $kubelet }}/plugins_registry, type: Directory } }
+{{- end }}

@@ -11,17 +11,7 @@ metadata:
 spec:
   type: {{ .Values.service.type }}
   selector: {{ $labels }}
-  ports:
-    - { name: api, port: 7443 }
-    {{- if .Values.vault.enabled }}
-    - { name: vault, port: 8200 }
-    {{- end }}
-    {{- if .Values.aws.enabled }}
-    - { name: aws, port: 7449 }
-    {{- end }}
-    {{- if .Values.kmip.enabled }}
-    - { name: kmip, port: 5696 }
-    {{- end }}
+  ports: {{ include "chancery.servicePorts" (list . "clients") }}
 {{- range until (int .Values.nodes.replicas) }}
 ---
 # Each node has its own Service, whose address outlives the pod. The name from a headless Service would lead to the old
@@ -33,11 +23,11 @@ spec:
   # A node becomes ready only after its peers have reached it.
   publishNotReadyAddresses: true
   selector: { statefulset.kubernetes.io/pod-name: {{ $name }}-{{ . }} }
-  ports: [{ name: api, port: 7443 }, { name: peer, port: 7444 }]
+  ports: {{ include "chancery.servicePorts" (list $ "clients" "nodes") }}
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---
-# Allows the API ports from anywhere and the peer port from the nodes. Network policies do not block the kubelet.
+# Allows the connections that listeners.yaml describes. Network policies do not block the kubelet's probes.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: { name: {{ $name }}, namespace: {{ .Release.Namespace }}, labels: {{ $labels }} }
@@ -45,22 +35,18 @@ spec:
   podSelector: { matchLabels: {{ $labels }} }
   policyTypes: [Ingress]
   ingress:
-    - ports: [{ port: 7443 }]
-    {{- if .Values.vault.enabled }}
-    - ports: [{ port: 8200 }]
+    {{- range include "chancery.listeners" . | fromJson }}
+    {{- if eq .from "clients" }}
+    - ports: [{ port: {{ .port }} }]
+    {{- else if eq .from "nodes" }}
+    - ports: [{ port: {{ .port }} }]
+      from: [{ podSelector: { matchLabels: {{ $labels }} } }]
+    {{- else if $.Values.networkPolicy.metricsFrom }}
+    - ports: [{ port: {{ .port }} }]
+      from: {{ toJson $.Values.networkPolicy.metricsFrom }}
     {{- end }}
-    {{- if .Values.aws.enabled }}
-    - ports: [{ port: 7449 }]
     {{- end }}
-    {{- if .Values.kmip.enabled }}
-    - ports: [{ port: 5696 }]
-    {{- end }}
-    - from: [{ podSelector: { matchLabels: {{ $labels }} } }]
-      ports: [{ port: 7444 }]
-    {{- with .Values.networkPolicy.metricsFrom }}
-    - from: {{ toJson . }}
-      ports: [{ port: 7445 }]
-    {{- end }}
+{{- if .Values.agents.enabled }}
 ---
 # The agent and the CSI driver serve only metrics and probes on the network.
 apiVersion: networking.k8s.io/v1
@@ -74,4 +60,5 @@ spec:
   {{- with .Values.networkPolicy.metricsFrom }}
   ingress: [{ from: {{ toJson . }} }]
   {{- end }}
+{{- end }}
 {{- end }}

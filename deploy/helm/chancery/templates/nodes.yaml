@@ -3,6 +3,7 @@
 {{- $name := .Release.Name }}
 {{- $labels := include "chancery.labels" (list . "node") }}
 {{- $config := include "chancery.nodeConfig" . }}
+{{- $listeners := include "chancery.listeners" . | fromJson }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: { name: {{ $name }}, namespace: {{ .Release.Namespace }}, labels: {{ $labels }} }
@@ -63,16 +64,14 @@ spec:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             # A subdirectory, because the group can access the volume's root, which a node rejects.
             - { name: CHANCERY_DATA_DIR, value: /var/lib/chancery/node }
-            - { name: CHANCERY_API_ADVERTISE, value: "$(POD_NAME).{{ .Release.Namespace }}.svc:7443" }
-            - { name: CHANCERY_PEER_ADVERTISE, value: "$(POD_NAME).{{ .Release.Namespace }}.svc:7444" }
-            {{- if .Values.vault.enabled }}
-            - { name: CHANCERY_VAULT_LISTEN, value: "0.0.0.0:8200" }
+            {{- range $name, $listener := pick $listeners "api" "peer" }}
+            - name: CHANCERY_{{ upper $name }}_ADVERTISE
+              value: "$(POD_NAME).{{ $.Release.Namespace }}.svc:{{ $listener.port }}"
             {{- end }}
-            {{- if .Values.aws.enabled }}
-            - { name: CHANCERY_AWS_LISTEN, value: "0.0.0.0:7449" }
+            {{- range $listeners }}
+            {{- if .variable }}
+            - { name: {{ .variable }}, value: "0.0.0.0:{{ .port }}" }
             {{- end }}
-            {{- if .Values.kmip.enabled }}
-            - { name: CHANCERY_KMIP_LISTEN, value: "0.0.0.0:5696" }
             {{- end }}
             {{- range $variable, $value := dict "AWS_ENDPOINT_URL" .Values.s3.endpoint "AWS_REGION" .Values.s3.region
               "AWS_CA_BUNDLE" .Values.s3.caFile }}
@@ -85,17 +84,8 @@ spec:
             {{- end }}
           envFrom: {{ toJson .Values.nodes.envFrom }}
           ports:
-            - { name: api, containerPort: 7443 }
-            - { name: peer, containerPort: 7444 }
-            - { name: health, containerPort: 7445 }
-            {{- if .Values.vault.enabled }}
-            - { name: vault, containerPort: 8200 }
-            {{- end }}
-            {{- if .Values.aws.enabled }}
-            - { name: aws, containerPort: 7449 }
-            {{- end }}
-            {{- if .Values.kmip.enabled }}
-            - { name: kmip, containerPort: 5696 }
+            {{- range $name, $listener := $listeners }}
+            - { name: {{ $name }}, containerPort: {{ $listener.port }} }
             {{- end }}
           # Ready if the node can serve requests: it has joined, and is not sealed, drained or partitioned.
           readinessProbe: { httpGet: { path: /readyz, port: health }, periodSeconds: 3, timeoutSeconds: 3 }
@@ -164,13 +154,16 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{ $labels }}
   annotations: {{ toJson .Values.nodes.serviceAccountAnnotations }}
+{{- if or .Values.agents.enabled .Values.siteLabel }}
 ---
 # Lets the nodes ask whether an agent's token is still valid, and read their site.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: {{ $name }}, labels: {{ $labels }} }
 rules:
+  {{- if .Values.agents.enabled }}
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
+  {{- end }}
   {{- if .Values.siteLabel }}
   - { apiGroups: [""], resources: [nodes], verbs: [get] }
   {{- end }}
@@ -181,3 +174,4 @@ metadata: { name: {{ $name }}, labels: {{ $labels }} }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }} }
 subjects:
   - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }
+{{- end }}

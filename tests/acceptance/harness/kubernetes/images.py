@@ -12,7 +12,8 @@ from pathlib import Path
 from .. import kubernetes_tools, tools
 from ..process import run
 
-CHANCERY = "registry.example.org/chancery:0.1.0"
+VERSION = re.search(r"appVersion: (\S+)", (tools.REPOSITORY / "deploy/helm/chancery/Chart.yaml").read_text())[1]
+CHANCERY = f"registry.example.org/chancery:{VERSION}"
 
 
 def build(directory):

@@ -2,6 +2,7 @@
 
 use axum::response::Response;
 use proto::access::v1::{Access, ListAccessRequest, ListAccessResponse};
+use types::action::ActionKind;
 use types::{Action, Member, Scope};
 
 use super::context::{Context, url};
@@ -16,6 +17,8 @@ pub(crate) const PATH: &str = "/console/policies/access";
 /// A page ends after this many rows, or after this many calls.
 const ROWS_MAX: i32 = 200;
 const CALLS_MAX: usize = 20;
+/// The number of actions that a row names on the page of a key or workload.
+const ACTIONS_SHOWN: usize = 3;
 
 /// The page for the key or the principal in the query.
 pub(crate) async fn show(context: Context) -> Response {
@@ -82,7 +85,7 @@ async fn parts(context: &Context, request: ListAccessRequest, has_pager: bool) -
         Err(failure) => return failure.parts(),
     };
     let listing = Listing { items: response.accesses, next: response.next_page_token };
-    let draw = |accesses: &[Access]| table(context, accesses, is_for_key);
+    let draw = |accesses: &[Access]| table(context, accesses, is_for_key, has_pager);
     let empty = Part::empty("No access", "No role or policy gives any.", "");
     let mut parts = match (has_pager, listing.next.is_empty()) {
         (true, _) => listing.parts(context, draw, empty),
@@ -99,7 +102,7 @@ async fn parts(context: &Context, request: ListAccessRequest, has_pager: bool) -
     parts
 }
 
-fn table(context: &Context, accesses: &[Access], is_for_key: bool) -> Part {
+fn table(context: &Context, accesses: &[Access], is_for_key: bool, has_all_actions: bool) -> Part {
     let rows = accesses.iter().map(|access| {
         let name = if is_for_key {
             let is_linked = Member::parse(&access.principal).is_some() && context.access.allows(Action::ListAccess, "");
@@ -114,7 +117,20 @@ fn table(context: &Context, accesses: &[Access], is_for_key: bool) -> Part {
             _ => Tone::Warning,
         };
         let effect = Cell::badge(tone, &access.effect).note(capitalize(&access.conditions.join("; ")));
-        [name, effect, Cell::text(access.actions.join(", ")), Cell::text(access.through.join("; "))]
+        let actions = if has_all_actions { access.actions.join(", ") } else { summarize(&access.actions) };
+        [name, effect, Cell::text(actions), Cell::text(access.through.join("; "))]
     });
     Part::table("Access", [if is_for_key { "Principal" } else { "Resource" }, "Access", "Actions", "Through"], rows)
+}
+
+/// Names a few actions, starting with those that use a key, and counts the others.
+fn summarize(actions: &[String]) -> String {
+    let is_use = |name: &str| Action::ALL.iter().any(|each| each.name() == name && each.kind() == ActionKind::Use);
+    let mut names = actions.to_vec();
+    names.sort_by_cached_key(|name| !is_use(name));
+    names.truncate(ACTIONS_SHOWN);
+    match actions.len() - names.len() {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names.join(", ")),
+    }
 }

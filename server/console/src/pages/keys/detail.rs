@@ -93,7 +93,7 @@ fn details(key: &Key) -> Vec<Part> {
     let length = if kmip.length_bits > 0 { format!("{} bits", kmip.length_bits) } else { String::new() };
     let mut parts = vec![Part::facts([
         ("State", state(key)),
-        ("Algorithm", Cell::name(algorithm_name(key.algorithm()))),
+        ("Algorithm", Cell::text(algorithm_name(key.algorithm()))),
         ("Length", Cell::text(length)),
         ("KMIP client", Cell::name(kmip.owner)),
         ("KMIP identifier", Cell::name(kmip.identifier)),

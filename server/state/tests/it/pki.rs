@@ -196,6 +196,23 @@ fn expiry_queries_skip_renewed_revoked_and_expired_certificates() {
 }
 
 #[test]
+fn older_certificates_do_not_renew_a_newer_one() {
+    let mut cluster = cluster();
+    let expiring = |state: &State| -> Vec<Serial> {
+        let serials = Vec::from_iter(state.unrenewed_certificates(day(0), Millis::from_days(30)).map(|row| row.0));
+        assert_eq!(state.resource_expiries(Some(&ns("pay")), day(0), day(30), 10).len(), serials.len());
+        serials
+    };
+    for number in 100..150 {
+        issue(&mut cluster, signed(number, "db.example.org", 90)).expect("issued");
+    }
+    for (number, days, expected) in [(1, 7, vec![serial(1)]), (2, 11, vec![serial(2)]), (3, 95, vec![])] {
+        issue(&mut cluster, signed(number, "db.example.org", days)).expect("issued");
+        assert_eq!(expiring(&cluster.state), expected);
+    }
+}
+
+#[test]
 fn issuer_needs_a_plain_url() {
     let mut cluster = cluster();
     let update = |url| CertificateIssuerCommand::Update { name: corp(), settings: settings(url) };
@@ -521,7 +538,7 @@ fn requester_leaves_room_for_the_others() {
 #[test]
 fn listing_is_by_expiry_and_knows_renewals() {
     let mut cluster = cluster();
-    for (number, name, days) in [(1, "a.example.org", 90), (2, "a.example.org", 10), (3, "b.example.org", 20)] {
+    for (number, name, days) in [(2, "a.example.org", 10), (1, "a.example.org", 90), (3, "b.example.org", 20)] {
         issue(&mut cluster, signed(number, name, days)).expect("issued");
     }
     let list = |state: &State, namespace: &str, after| -> Vec<(Serial, bool)> {

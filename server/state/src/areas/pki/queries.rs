@@ -10,6 +10,10 @@ use crate::queries::page::{Page, namespace_range, page, range_after};
 use crate::store::State;
 use crate::store::indexes::certificates::{ExpirySet, names_hash};
 
+/// The search for a renewal reads this many of the certificates that expire next, and as many of those that expire
+/// last. That keeps a scan of the inventory linear. Missing a renewal only causes a needless warning.
+const RENEWAL_CANDIDATES_MAX: usize = 16;
+
 impl State {
     /// Returns a certificate issuer by name.
     #[must_use]
@@ -137,18 +141,25 @@ impl State {
         self.certificates_in(set, Some((now, Serial::MIN)))
     }
 
-    /// Whether the certificate's namespace has an unrevoked certificate for the same names that expires later. Expiry
-    /// warnings should skip such a certificate.
+    /// Whether the certificate's namespace has an unrevoked certificate for the same names that was issued later and
+    /// expires later. Expiry warnings should skip such a certificate.
     #[must_use]
     pub fn is_certificate_renewed(&self, certificate: &Certificate) -> bool {
         let names = names_hash(certificate);
-        let later = (names, certificate.not_after.after(Millis(1)), Serial::MIN)..;
-        let later = self.indexes().certificates.unrevoked_by_names.range(later);
+        let later = (names, certificate.not_after.after(Millis(1)), Serial::MIN)..=(names, Time(u64::MAX), Serial::MIN);
+        let index = &self.indexes().certificates.unrevoked_by_names;
+        let next = index.range(later.clone()).take(RENEWAL_CANDIDATES_MAX);
+        let last = index.range(later).rev().take(RENEWAL_CANDIDATES_MAX);
+        // Revisions keep their order when the clocks are corrected, but revoking a certificate changes its revision.
+        let is_newer = |row: &Certificate| match certificate.revocation {
+            None => row.revision >= certificate.revision,
+            Some(_) => row.created >= certificate.created,
+        };
         // One that was issued while the clocks were ahead may not be valid in time.
         let needed = certificate.not_after.max(self.time());
-        later
-            .take_while(|(other, _, _)| *other == names)
-            .any(|(_, _, serial)| self.certificate_table().get(serial).is_some_and(|row| row.not_before <= needed))
+        next.chain(last)
+            .filter_map(|(_, _, serial)| self.certificate_table().get(serial))
+            .any(|row| is_newer(row) && row.not_before <= needed)
     }
 
     /// Returns the cluster's valid certificates that expire within `period` of `now` and were not renewed, ordered by

@@ -271,8 +271,8 @@ def git(directory, *arguments):
 
 
 def progress(job):
-    """The counts in the lines of progress that a job has printed."""
-    return [int(count) for count in re.findall(r"^applied (\d+) of \d+ changes$", job.log.read_text(), re.MULTILINE)]
+    """The number of finished changes at each line of progress that a job has printed."""
+    return [int(number) - 1 for number in re.findall(r"(?m)^applying change (\d+) of \d+$", job.log.read_text())]
 
 
 def without_files(changes):

@@ -24,7 +24,7 @@ from harness.vault_differences import DIFFERENCES
 from harness.vault_differential import HASHES, SALTED, Comparison, keep_length, keep_shapes
 from harness.vault_wire import exchange, outline
 from suites.vault_access import ChangedAccess, RandomPolicies, UnprovenAccess  # noqa: F401
-from suites.vault_plan import ApplyRestrictions, MoveUnderApprovals, OpenBao, PlanAndApply  # noqa: F401
+from suites.vault_plan import ApplyRestrictions, GuideTraffic, MoveUnderApprovals, OpenBao, PlanAndApply  # noqa: F401
 from suites.vault_ceph import CephGateway  # noqa: F401 (unittest runs imported classes)
 from suites.vault_terraform import TerraformMove  # noqa: F401
 from suites.vault_team import RealTeam  # noqa: F401

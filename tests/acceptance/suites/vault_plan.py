@@ -5,7 +5,7 @@ import os
 import re
 import unittest
 
-from harness import tools
+from harness import tools, vault_tools
 from harness.cluster import ClusterCase
 from harness.pki import P256
 from harness.process import TIMEOUT, CommandFailed, free_port, run, step, wait_for
@@ -171,6 +171,50 @@ class ApplyRestrictions(MoveCase):
         callers = json.loads(self.migrate(env, "verify", "--audit-log", log, "-o", "json", fails=True))["callers"]
         failing = set().union(*callers["auth/token/root"]["failures"].values())
         self.assertEqual(failing, {"POST partial/encrypt/stays", "POST partial/encrypt/later"})
+
+
+class GuideTraffic(MoveCase):
+    def test_preparation_is_left_out_but_other_administration_is_not(self):
+        cluster, vault, log = self.cluster, start_vault(self.cluster), self.cluster.directory / "guide.log"
+        for engine in ("transit", "pki"):
+            vault.write(f"sys/mounts/{engine}", type=engine)
+        vault.write("pki/root/generate/internal", common_name="Root", key_type="ec")
+        vault.write("transit/keys/cards")
+        vault.write("sys/policies/acl/app", policy='path "transit/encrypt/cards" { capabilities = ["update"] }')
+        vault.write("sys/policies/acl/admin", policy='path "*" { capabilities = ["create", "read", "update", "sudo"] }')
+        vault.write("sys/auth/userpass", type="userpass")
+        vault.write("auth/userpass/users/ann", password="secret", token_policies="admin")
+        app = vault.using(vault.write("auth/token/create", policies=["app"], period="24h")["client_token"])
+        guide = (tools.REPOSITORY / "docs/operate/vault-migration.md").read_text()
+        cluster.write("migrate.hcl", guide.partition("```hcl\n")[2].partition("```")[0])
+        record, authorize = re.findall(r"(?s)```sh\s+(vault (?:audit enable|policy write) .*?)```", guide)
+
+        def follow(script):
+            """Returns the environment of the admin's shell after `script`."""
+            script = script.replace("/var/log/vault/audit.log", str(log)) + "echo $VAULT_TOKEN"
+            env = vault.environment() | {"PATH": f"{vault_tools.programs()}/bin:{os.environ['PATH']}"}
+            return env | {"VAULT_TOKEN": run("bash", "-ec", script, env=env, cwd=cluster.directory).split()[-1]}
+
+        step("prepare Vault with a root token, and move")
+        env = cluster.cli_environment() | follow(record + authorize)
+        app.write("transit/encrypt/cards", plaintext=TEXT)
+        output = run("sh", "-c", '"$0" migrate vault apply --yes 2>&1', tools.chancery(), env=env, timeout=3 * TIMEOUT)
+        self.assertRegex(output, r"(?m)^applied \d+ configuration changes$")
+        self.assertNotRegex(output, r"applied \d+ of")
+
+        step("an admin who has no login role replaces the migration's token")
+        env = follow("unset VAULT_TOKEN && vault login -method=userpass username=ann password=secret\n" + authorize)
+        verify = [env, "verify", "--audit-log", log, "-o", "json"]
+        report = json.loads(self.migrate(*verify))
+        self.assertEqual(list(report["callers"]), ["auth/token/app"])
+        self.assertEqual(list(report["left_out"]), ["auth/token/root", "auth/userpass/ann"])
+
+        step("a program that writes policies with the same root token would break")
+        vault.write("sys/policies/acl/tenant", policy="# Empty.")
+        failures = json.loads(self.migrate(*verify, fails=True))["callers"]["auth/token/root"]["failures"]
+        self.assertEqual(set().union(*failures.values()), {"POST sys/policies/acl/tenant"})
+        self.migrate(*verify, "--exclude", "auth/token/root")
+        self.assertRaisesRegex(AssertionError, "matches no caller", self.migrate, *verify, "--exclude", "auth/typo")
 
 
 class MoveUnderApprovals(MoveCase):

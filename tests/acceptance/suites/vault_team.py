@@ -374,8 +374,6 @@ class RealTeam(ClusterCase):
         self.migrator = vault.using(self.create_migration_token())
         self.audit_log = self.cluster.directory / "vault-audit.log"
         vault.write("sys/audit/file", type="file", options={"file_path": str(self.audit_log)})
-        # That request is in the log too, but no application repeats it.
-        self.audit_log.write_text("")
         self.check_access(self.old)
 
     def create_migration_token(self):

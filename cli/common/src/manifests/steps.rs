@@ -85,18 +85,20 @@ async fn execute_together(connection: &Connection, plan: &Plan, approval: &Appro
 /// Sends the steps in order, and stops at the first failure.
 async fn execute_each(connection: &Connection, plan: &Plan) -> Result<(), Failure> {
     let (mut spinner, mut last_printed) = (Spinner::start(), Instant::now());
+    let total = plan.changes.len();
     for (index, step) in plan.steps.iter().enumerate() {
         let done = plan.changes.partition_point(|change| change.step < index);
-        let progress = format!("applied {done} of {} changes", plan.changes.len());
+        let progress = format!("applying change {} of {total}", total.min(done + 1));
         if last_printed.elapsed() >= PROGRESS_INTERVAL {
             spinner.announce(progress.clone());
             last_printed = Instant::now();
         }
-        spinner.set_message(progress.clone());
+        spinner.set_message(progress);
         if let Err(error) = connection.send(step.action, step.with_request_id(&request_id())).await {
             let failure = Failure::from(error);
             let place = locate(plan, index, failure.message());
-            return Err(failure.with_prefix(&place).append(&format!("{progress}; repeat the command to continue")));
+            let advice = format!("applied {done} of {total} changes; repeat the command to continue");
+            return Err(failure.with_prefix(&place).append(&advice));
         }
     }
     Ok(())

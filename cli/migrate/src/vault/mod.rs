@@ -109,7 +109,7 @@ pub(crate) struct VerifyArgs {
     #[command(flatten)]
     common: CheckArgs,
     /// Instead, predict which callers in these audit logs of Vault can switch; `-` is standard input
-    #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["paths", "exclude", "details", "accept_wider"])]
+    #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["paths", "details", "accept_wider"])]
     audit_log: Vec<PathBuf>,
 }
 

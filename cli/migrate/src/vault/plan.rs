@@ -13,7 +13,7 @@ use chancery_client::proto::compat::v1::{Mount, UpdateMountRequest};
 use chancery_client::proto::kms::v1::CreateKeyRequest;
 use chancery_client::{Error, Reason};
 use cli_common::manifests::{Connection, approval, steps};
-use cli_common::output::note;
+use cli_common::output::{counted, note};
 use cli_common::{Exit, Failure};
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
@@ -300,7 +300,9 @@ pub(super) async fn execute(connection: &Connection, requests: &manifest::Plan) 
         let current = steps::validate(connection, requests).await?.approval;
         approval = Some(current.ok_or_else(|| Failure::new(Exit::Denied, APPROVAL_GONE))?);
     }
-    steps::execute(connection, requests, approval.as_ref()).await
+    steps::execute(connection, requests, approval.as_ref()).await?;
+    note(&format!("applied {}", counted(requests.changes.len() as u64, "configuration change")));
+    Ok(())
 }
 
 /// Repeats a call until its first approval is signed. That of an import covers bytes that only this process has.

@@ -12,7 +12,7 @@ pub(crate) struct SelectionArgs {
     /// Only these mounts, keys or roles, such as transit, transit/orders or auth/approle [default: everything]
     #[arg(value_name = "PATH", value_parser = parse_path)]
     paths: Vec<String>,
-    /// Leave out this mount, key or role; may be repeated
+    /// Leave out this mount, key or role, or this caller of an audit log; may be repeated
     #[arg(long, value_name = "PATH", value_parser = parse_path)]
     exclude: Vec<String>,
     /// Also show unchanged items, what each item consists of, and how it differs from Vault

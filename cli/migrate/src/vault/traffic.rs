@@ -19,6 +19,7 @@ use super::audit_log::{AuditLog, NO_TOKEN, RequestGroup, is_other_engine};
 use super::issuer::read_certificates;
 use super::logins::role_name;
 use super::lookup::optional;
+use super::selection::Selection;
 use super::transit::list_keys;
 use crate::report::abbreviate;
 
@@ -51,12 +52,17 @@ struct Prediction {
     old_cas: Vec<String>,
     /// By `auth/MOUNT/ROLE`, `auth/token/POLICIES` or `no token`.
     callers: BTreeMap<String, CallerReport>,
+    /// The callers that are not reported, each with the reason.
+    left_out: BTreeMap<String, &'static str>,
     unreadable_lines: u64,
 }
 
 #[derive(Default, Serialize)]
 struct CallerReport {
     verdict: Verdict,
+    /// Whether it did more than log in and list mounts or audit devices.
+    #[serde(skip)]
+    is_client: bool,
     /// The identity here as which it was checked, or empty if it has none.
     principal: String,
     requests: u64,
@@ -104,15 +110,17 @@ pub(super) async fn verify(migration: &Migration, files: &[PathBuf], context: &C
         }
     }
     prediction.evaluate(migration, log.take()).await?;
+    prediction.leave_out(&log.admins, &migration.selection)?;
     if prediction.callers.is_empty() {
-        let failure = Failure::new(Exit::NotFound, "the log has no successful request by another token");
+        let failure = Failure::new(Exit::NotFound, "the log has no successful request by a client");
         return Err(failure.hint("collect a longer log, check VAULT_NAMESPACE, and use a token of your own"));
     }
     prediction.unreadable_lines = log.unreadable;
     context.print(&prediction)?;
     match prediction.callers.values().filter(|caller| caller.verdict == Verdict::CannotSwitch).count() {
         0 => Ok(()),
-        count => Err(Failure::new(Exit::Unverified, format!("{} cannot switch", counted(count as u64, "caller")))),
+        count => Err(Failure::new(Exit::Unverified, format!("{} cannot switch", counted(count as u64, "caller")))
+            .hint("fix what is listed, or pass `--exclude CALLER` for one that will not switch, such as an admin")),
     }
 }
 
@@ -161,6 +169,22 @@ impl Prediction {
             }
         }
         Ok(prediction)
+    }
+
+    /// Removes the excluded callers, and those of `admins` that did nothing but prepare the migration.
+    fn leave_out(&mut self, admins: &BTreeSet<String>, selection: &Selection) -> Result<(), Failure> {
+        for name in self.callers.keys().chain(admins) {
+            if !selection.includes(name) {
+                self.left_out.insert(name.clone(), "excluded");
+            } else if admins.contains(name) && self.callers.get(name).is_none_or(|caller| !caller.is_client) {
+                self.left_out.insert(name.clone(), "only prepared the migration");
+            }
+        }
+        self.callers.retain(|name, _| !self.left_out.contains_key(name));
+        selection.check_all_matched(|_| true).map_err(|_| {
+            Failure::new(Exit::NotFound, "an `--exclude` matches no caller in the log")
+                .hint("use the names that the report shows without `--exclude`")
+        })
     }
 
     /// Returns the mount for which a request needs Vault. A new issuer knows nothing of the old CA's certificates.
@@ -219,6 +243,7 @@ impl CallerReport {
     fn add(&mut self, group: &RequestGroup, mut error: String, vault_mount: Option<String>) {
         let RequestGroup { caller, engine, request, hashed, count, .. } = group;
         self.requests += count;
+        self.is_client |= !group.is_login_or_listing();
         if error.is_empty() && vault_mount.is_none() {
             let is_for_certificate =
                 engine == "pki" && request.path.split('/').any(|it| matches!(it, "issue" | "sign"));
@@ -277,6 +302,7 @@ impl Show for Prediction {
         if self.unreadable_lines > 0 {
             lines.push(format!("{} of the log could not be checked.", counted(self.unreadable_lines, "line")));
         }
+        lines.extend(self.left_out.iter().map(|(name, reason)| format!("Left out: {name} ({reason})")));
         let unchecked =
             "Certificate names were not checked. Add these fields to the mount's `audit_non_hmac_request_keys`:";
         for (heading, section) in

@@ -18,6 +18,8 @@ use super::logins::token_path;
 
 /// The caller of the requests that have no token.
 pub(super) const NO_TOKEN: &str = "no token";
+/// The name that the guide gives to the policy of the migration's tokens.
+const MIGRATION_POLICY: &str = "chancery-migrate";
 /// How a hashed value starts.
 const HASHED: &str = "hmac-sha256:";
 /// The fields whose values are sent to the cluster if the log shows them.
@@ -43,6 +45,8 @@ pub(crate) struct AuditLog {
     pub(super) auth_mounts: BTreeMap<String, Option<Vec<String>>>,
     /// The accessor of the token that runs the migration, whose requests are left out.
     pub(super) own_accessor: String,
+    /// The callers that prepared Vault for the migration. Those requests are left out.
+    pub(super) admins: BTreeSet<String>,
     /// The value of each HMAC that is known.
     pub(super) values: BTreeMap<String, String>,
     /// The number of responses, including those that were left out.
@@ -80,6 +84,16 @@ struct GroupKey {
     wrapped: bool,
     /// JSON, in which options are still hashed. Empty if the request is too large.
     body: String,
+}
+
+impl RequestGroup {
+    /// Returns whether the request is part of `vault login`, `vault secrets list` or `vault audit list`.
+    pub(super) fn is_login_or_listing(&self) -> bool {
+        let path = self.request.path.as_str();
+        let is_login = path.split('/').rev().take(2).any(|it| it == "login") || path.ends_with("/oidc/callback");
+        (path.starts_with("auth/") && is_login && !path.contains("/role/"))
+            || matches!(path, "auth/token/lookup-self" | "sys/mounts" | "sys/audit")
+    }
 }
 
 impl AuditLog {
@@ -139,7 +153,8 @@ impl AuditLog {
         let is_own =
             !accessor.is_empty() && self.values.get(accessor).map_or(accessor, String::as_str) == self.own_accessor;
         let method = match text(entry, "/request/operation") {
-            _ if is_own || namespace.trim_matches('/') != self.namespace => return,
+            _ if is_own || is_migration_token(entry, "/auth") => return,
+            _ if namespace.trim_matches('/') != self.namespace => return,
             "read" | "header" => "GET",
             "list" => "LIST",
             "create" | "update" => "POST",
@@ -155,10 +170,19 @@ impl AuditLog {
         if (is_empty_read && !is_other_engine) || path.starts_with("sys/internal/ui/mounts/") {
             return;
         }
+        // The first request of an OIDC login has no caller. The login is reported with its callback.
+        if path.starts_with("auth/") && path.ends_with("/oidc/auth_url") {
+            return;
+        }
         let path = generalize_path(engine, mount, path);
+        let callers = self.identify(entry, engine, &path, mount);
+        if method == "POST" && is_preparation(entry, &path) {
+            self.admins.extend(callers);
+            return;
+        }
         let wrapped = entry.pointer("/request/wrap_ttl").is_some();
         let data = entry.pointer("/request/data").and_then(Value::as_object).filter(|_| !is_other_engine);
-        for caller in self.identify(entry, engine, &path, mount) {
+        for caller in callers {
             let (engine, path) = (engine.to_owned(), path.clone());
             self.count(&GroupKey { caller, engine, method, path, wrapped, body: String::new() }, data);
         }
@@ -265,6 +289,24 @@ impl AuditLog {
 /// Returns whether a request is for a secrets engine that does not move, such as `kv`.
 pub(super) fn is_other_engine(engine: &str, path: &str) -> bool {
     !path.starts_with("auth/") && !matches!(engine, "transit" | "pki" | "system")
+}
+
+/// Returns whether the token at `pointer` has the migration's policy, and no other besides `default`.
+fn is_migration_token(entry: &Value, pointer: &str) -> bool {
+    let policies = entry.pointer(pointer).and_then(|auth| auth.get("token_policies")?.as_array());
+    policies.into_iter().flatten().filter_map(Value::as_str).filter(|name| *name != "default").eq([MIGRATION_POLICY])
+}
+
+/// Returns whether a write is one of those with which the guide prepares Vault.
+fn is_preparation(entry: &Value, path: &str) -> bool {
+    match path.split('/').collect::<Vec<_>>().as_slice() {
+        ["sys", "audit", _, ..] | ["sys", "policies", "acl", MIGRATION_POLICY] => true,
+        ["sys", "mounts", .., "tune"] => {
+            entry.pointer("/request/data/audit_non_hmac_request_keys").is_some_and(Value::is_array)
+        }
+        ["auth", "token", "create"] => is_migration_token(entry, "/response/auth"),
+        _ => false,
+    }
 }
 
 /// Removes the data that a path can have: the name of a stored secret, or an OCSP request.

@@ -94,6 +94,35 @@ fn ambiguous_token_counts_for_each_method_that_has_its_role() {
 }
 
 #[test]
+fn only_the_migration_and_its_preparation_are_left_out() {
+    let mut log = new_log();
+    let token = |policy: &str| json!({"display_name": "token", "token_policies": [policy, "default"]});
+    for (caller, path, data, issued) in [
+        ("admin", "sys/audit/file", json!({}), ""),
+        ("admin", "sys/mounts/team/pki/tune", json!({"audit_non_hmac_request_keys": ["ttl"]}), ""),
+        ("admin", "sys/policies/acl/chancery-migrate", json!({}), ""),
+        ("admin", "auth/token/create", json!({}), MIGRATION_POLICY),
+        (MIGRATION_POLICY, "sys/capabilities-accessor", json!({}), ""),
+        ("admin", "sys/policies/acl/app", json!({}), ""),
+        ("ci", "sys/mounts/team/pki/tune", json!({}), ""),
+        ("ci", "auth/token/create", json!({}), "app"),
+        ("ci", "auth/ar/role/login/secret-id", json!({}), ""),
+    ] {
+        let engine = if path.starts_with("auth/") { "token" } else { "system" };
+        let request = json!({"operation": "update", "mount_type": engine, "path": path, "data": data});
+        let response = json!({"auth": token(issued)});
+        let entry = json!({"type": "response", "auth": token(caller), "request": request, "response": response});
+        log.read_line(entry.to_string().as_bytes());
+    }
+    let groups = log.take();
+    assert!(!groups.iter().any(RequestGroup::is_login_or_listing));
+    let kept =
+        ["sys/policies/acl/app", "sys/mounts/team/pki/tune", "auth/ar/role/login/secret-id", "auth/token/create"];
+    assert_eq!(Vec::from_iter(groups.into_iter().map(|group| group.request.path)), kept);
+    assert_eq!(Vec::from_iter(log.admins), ["auth/token/admin"]);
+}
+
+#[test]
 fn data_takes_no_memory_and_is_never_sent() {
     let mut log = new_log();
     for number in 0..1_000 {

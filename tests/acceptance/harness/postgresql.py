@@ -63,6 +63,10 @@ class PostgreSQL:
         self._initialize()
         self._serve("local all all trust", f"unix_socket_directories = '{self._data}'")
 
+    def environment(self):
+        """The variables with which a shell finds `psql`, and connects to a server from `start_without_tls()`."""
+        return self._env | {"PATH": f"{self._bin}:{os.environ['PATH']}", "PGHOST": self._data, "PGPORT": self._port}
+
     def execute(self, sql, input=""):
         """Runs statements as the superuser, and returns their unaligned output. `input` is for `COPY FROM STDIN`."""
         connection = f"host={self._data} port={self._port} dbname=postgres user=postgres"

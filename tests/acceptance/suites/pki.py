@@ -17,7 +17,7 @@ from harness.process import CommandFailed, run, step, wait_for
 from suites.acme import AcmeClients, AcmeFailover, AcmeRefusals  # noqa: F401 (unittest runs imported classes)
 from suites.issuer_keys import HsmKeys, MlDsa  # noqa: F401
 from suites.pki_delivery import Delivery  # noqa: F401
-from suites.pki_guide import Guide  # noqa: F401
+from suites.pki_guide import Guide, PostgreSQLGuide  # noqa: F401
 from suites.pki_names import Names  # noqa: F401
 from suites.revocation import Revocation  # noqa: F401
 from suites.spire import SpireImport  # noqa: F401

@@ -1,7 +1,10 @@
-"""Runs the commands of docs/operate/pki.md, and checks the result with nginx and OpenSSL. Part of the `pki` suite."""
+"""Runs the commands of docs/operate/pki.md, and checks the result with real servers. Part of the `pki` suite."""
 
 import os
+import pwd
 import re
+import shlex
+import shutil
 import signal
 import ssl
 import textwrap
@@ -11,7 +14,8 @@ from harness.acme import start_load_balancer
 from harness.cluster import DAY, ClusterCase
 from harness.nginx import start_nginx
 from harness.pki import validity, x509
-from harness.process import CommandFailed, free_port, run, step, wait_for
+from harness.postgresql import PostgreSQL
+from harness.process import TIMEOUT, CommandFailed, free_port, run, step, wait_for
 
 HOST = "www.pay.example.org"
 GUIDE = (tools.REPOSITORY / "docs/operate/pki.md").read_text()
@@ -124,6 +128,93 @@ class Guide(ClusterCase):
         path, ca_file = self.work / "download", self.cluster.write("api-ca.pem", self.cluster.cli("ca", "root"))
         run("curl", "--silent", "--show-error", "--fail", "--noproxy", "*", "--cacert", ca_file, "--output", path, url)
         return path
+
+
+class PostgreSQLGuide(ClusterCase):
+    """Replaces the guide's paths, port and Unix users, so that it needs no root and leaves the host unchanged."""
+
+    SECTION = "Get a certificate for PostgreSQL"
+
+    @classmethod
+    def prepare(cls):
+        cls.cluster.init()
+        cls.database = PostgreSQL(cls.cluster)
+        cls.database.start_without_tls()
+        cls.env = cls.cluster.cli_environment() | cls.database.environment()
+        work, server = cls.cluster.directory, pwd.getpwuid(cls.database.uid).pw_name
+        client = pwd.getpwuid(os.geteuid()).pw_name
+        cls.replacements = {
+            "/etc/ssl": f"{work}/ssl",
+            "/run/chancery/": f"{work}/run-",
+            "/var/lib/postgresql/15/main": str(cls.env["PGHOST"]),
+            ":5432 ": f":{cls.env['PGPORT']} ",
+            "-o postgres": f"-o {server}",
+            "user:postgres": f"user:{server}",
+            "user:reports": f"user:{client}",
+            'user = "postgres"': f'user = "{server}"',
+            'user = "reports"': f'user = "{client}"',
+            "runuser -l postgres -c psql": "psql -X -U postgres -v ON_ERROR_STOP=1",
+            "runuser -u reports -- psql": "psql -X -U reports",
+        }
+        if server == client:
+            # Without root, both workloads have the same user, so each program must name its identity.
+            for name in ("postgresql", "reports"):
+                cls.replacements[f'run-{name}"'] = f'run-{name}"\nspiffe_id = "spiffe://example.org/ns/default/{name}"'
+
+    def test_from_the_first_certificate_to_a_login(self):
+        cluster, identity = self.cluster, self.cluster.directory / "run-postgresql/identity.pem"
+        *by_hand, check, register, switch, revoke, register_client, trust, log_in = self.blocks("sh")
+        (server_program, _), (client_program, _) = self.blocks("toml")
+        step("issue a certificate by hand")
+        for block in by_hand:
+            self.run_block(*block)
+        wait_for("TLS", lambda: self.run_block(*check))
+
+        step("have the agent deliver the certificate")
+        cluster.add_agent("db-1", config="\n")
+        self.run_block(*register)
+        self.restart_agent(server_program)
+        wait_for("the server's file", identity.exists)
+        self.run_block(*switch)
+        wait_for("the agent's certificate", lambda: self.database.certificate() in identity.read_text())
+        self.run_block(*check)
+        expiring = cluster.json("ca", "certificate", "list", "--expires-within", "30d", "--filter", "renewed = false")
+        self.assertEqual(len(expiring), 1, "the older certificate does not renew the agent's")
+        self.run_block(*revoke)
+
+        step("the drop-in's command waits until the agent has filled an empty /run, and the agent reloads PostgreSQL")
+        variables = register[0].partition("chancery entry")[0]
+        self.run_block(variables + register_client[0], "")
+        cluster.agents["db-1"].stop()
+        shutil.rmtree(identity.parent)
+        waiting = cluster.spawn("wait", shlex.split(re.search("ExecStartPre=(.*)", self.blocks("ini")[0][0])[1]))
+        self.restart_agent(server_program + client_program)
+        self.assertEqual((waiting.child.wait(TIMEOUT), identity.exists()), (0, True))
+        wait_for("the next certificate", lambda: self.database.certificate() in identity.read_text())
+
+        step("log in with a certificate")
+        rules = self.env["PGHOST"] / "pg_hba.conf"
+        rules.write_text(re.search("hostssl .*\n", GUIDE)[0] + rules.read_text())
+        self.run_block(*trust)
+        wait_for("the login", lambda: self.run_block(*log_in))
+
+    def blocks(self, language):
+        found = blocks(self.SECTION, language)
+        for old, new in self.replacements.items():
+            found = [(code.replace(old, new), output) for code, output in found]
+        return found
+
+    def run_block(self, script, expected):
+        script = f'exec 2>&1\nchancery() {{ "{tools.chancery()}" "$@"; }}\n{script}'
+        output = run("bash", "-e", "-o", "pipefail", "-c", script, env=self.env, cwd=self.cluster.directory)
+        self.assertIn(expected, without_serials_and_dates(output))
+        return True
+
+    def restart_agent(self, config):
+        cluster, agent = self.cluster, self.cluster.agents["db-1"]
+        agent.stop()
+        cluster.write("db-1.toml", config)
+        cluster.agents["db-1"] = cluster.spawn("db-1", agent.child.args, env=cluster.env)
 
 
 def blocks(section, language):

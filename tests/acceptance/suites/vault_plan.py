@@ -193,7 +193,7 @@ class GuideTraffic(MoveCase):
             """Returns the environment of the admin's shell after `script`."""
             script = script.replace("/var/log/vault/audit.log", str(log)) + "echo $VAULT_TOKEN"
             env = vault.environment() | {"PATH": f"{vault_tools.programs()}/bin:{os.environ['PATH']}"}
-            return env | {"VAULT_TOKEN": run("bash", "-ec", script, env=env, cwd=cluster.directory).split()[-1]}
+            return vault.using(run("bash", "-ec", script, env=env, cwd=cluster.directory).split()[-1]).environment()
 
         step("prepare Vault with a root token, and move")
         env = cluster.cli_environment() | follow(record + authorize)

@@ -613,6 +613,25 @@ async fn edit_keeps_a_hidden_secret_and_limits_a_login_link() {
 }
 
 #[tokio::test]
+async fn login_link_cannot_make_a_profile_sign_a_ca() {
+    use proto::ca::v1::{ListCertificateProfilesResponse, PkiProfile};
+    let (path, name) = ("/console/resources/certificate-profiles/edit", "namespaces/pay/certificateProfiles/web");
+    let profile =
+        PkiProfile { name: name.to_owned(), issuer: "certificateIssuers/corp".to_owned(), ..Default::default() };
+    let list = ListCertificateProfilesResponse { profiles: vec![profile], ..Default::default() };
+    for is_token in [false, true] {
+        let admin = Browser::with_role("admin", "cluster");
+        admin.reply(Action::WhoAmI, &WhoAmIResponse { is_token, ..Default::default() });
+        admin.reply(Action::ListCertificateProfiles, &list);
+        let form = admin.get(&format!("{path}?name={name}")).await;
+        let fields = format!("name={name}&{}&set-subordinate_ca=true&set-max_ttl=100d", edit_state(&form));
+        let review = admin.submit(path, &form, &fields).await.html;
+        assert!(review.contains("+ max_ttl: 100d"));
+        assert_eq!(review.contains("+ subordinate_ca"), !is_token);
+    }
+}
+
+#[tokio::test]
 async fn destruction_needs_the_name_and_is_retried_unchanged() {
     let (path, name) = ("/console/resources/keys/destroy", "name=namespaces/pay/keys/cards");
     let admin = Browser::with_role("admin", "cluster");

@@ -22,7 +22,7 @@ const IRREVERSIBLE: [Action; 5] = [
     Action::DeleteLoginRole,
     Action::DeleteIdentityProvider,
 ];
-const LINK_LIMIT: &str = "The session of a login link cannot change who can log in or belongs to a group, or save a \
+const LINK_LIMIT: &str = "The session of a login link cannot change the settings that decide who is trusted, or save a \
                           policy with `permit`. Use the CLI or single sign-on for that";
 
 /// Shows the settings, then the diff of the user's changes, and saves exactly the diff that it showed.
@@ -40,7 +40,8 @@ pub(crate) async fn edit(context: Context) -> Response {
     let page = Page::detail(target.kind.area(), &format!("Edit {title}"), &target.ids.join(" · "));
     let mut parts = Vec::new();
     if context.session.who.is_token && (target.kind.link_settings.is_some() || action == Action::ApplyPolicies) {
-        settings.retain(|setting| target.kind.link_settings.is_none_or(|names| names.contains(&setting.name.as_str())));
+        let allowed = target.kind.link_settings;
+        settings.retain(|setting| allowed.is_none_or(|names| names.split(' ').any(|name| name == setting.name)));
         parts.push(Part::warnings("This session is limited", &[LINK_LIMIT.to_owned()]));
     }
     if settings.is_empty() {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use audit::Detail;
+use audit::{Detail, Tenant};
 use kernel::common::errors::log_internal;
+use kernel::common::fair_semaphore::FairSemaphore;
 use kernel::common::resource_name;
 use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Caller;
@@ -21,6 +22,15 @@ use crate::health::{self, NodeProbe};
 
 /// Maximum number of items of one kind in a response, so that many certificates cannot hide an admin's credential.
 const ITEMS_PER_KIND_MAX: usize = 500;
+
+/// Limits concurrent calls, each of which can occupy a thread with a scan of the certificate inventory.
+struct Scans(FairSemaphore<Tenant>);
+
+impl Default for Scans {
+    fn default() -> Self {
+        Self(FairSemaphore::new("lists of expiries", Some(2), 1))
+    }
+}
 
 impl Query<ClusterFeature> for wire::GetExpiriesRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
@@ -46,17 +56,28 @@ impl Query<ClusterFeature> for wire::GetExpiriesRequest {
             }
             items.extend(credential_expiries(context, &probes).await?.into_iter().filter(|item| item.at < end));
         }
-        let resources = move || state.resource_expiries(scope.as_ref(), now, end, ITEMS_PER_KIND_MAX + 1);
+        let turn = context.unsealed.local::<Scans>().0.acquire(context.tenant()).await?;
+        let resources = move || {
+            let _turn = turn;
+            state.resource_expiries(scope.as_ref(), now, end, ITEMS_PER_KIND_MAX + 1)
+        };
         items.extend(tokio::task::spawn_blocking(resources).await.map_err(log_internal)?);
         items.sort();
 
-        let may_list = |item: &Expiry| {
-            let target = item.namespace.clone().map_or(Target::Cluster, Target::Namespace);
-            authorize(context.unsealed, &context.state, context.caller, item.kind.list_action(), &target).is_ok()
-        };
+        // A tenant's policies can be slow to compile and to evaluate, and this thread serves other tenants too.
+        let lists: BTreeSet<_> = items.iter().map(|item| (item.namespace.as_ref(), item.kind)).collect();
+        let mut may_list = BTreeSet::new();
+        for (namespace, kind) in lists {
+            tokio::task::yield_now().await;
+            context.unsealed.policies.compile(&context.state, namespace).await;
+            let target = namespace.cloned().map_or(Target::Cluster, Target::Namespace);
+            if authorize(context.unsealed, &context.state, context.caller, kind.list_action(), &target).is_ok() {
+                may_list.insert((namespace, kind));
+            }
+        }
         let mut shown = Vec::new();
         for (position, item) in items.chunk_by(|a, b| a.kind == b.kind).flat_map(|kind| kind.iter().enumerate()) {
-            if position < ITEMS_PER_KIND_MAX && may_list(item) {
+            if position < ITEMS_PER_KIND_MAX && may_list.contains(&(item.namespace.as_ref(), item.kind)) {
                 shown.push(item);
             } else {
                 incomplete.insert(item.kind);

@@ -6,6 +6,7 @@ use clap::Args;
 use cli_common::input::pagination::PAGE_SIZE;
 use cli_common::input::times::{TimeArg, parse_past_time};
 use cli_common::input::values::from_wire_time;
+use cli_common::output::note;
 use cli_common::{Exit, Failure, ResultExt as _, cluster_time};
 use types::{NodeId, Reason, Time};
 
@@ -46,7 +47,16 @@ impl RangeArgs {
             return Ok((None, None));
         }
         let now = cluster_time::fetch(client).await?;
-        Ok((since.map(|time| time.at(now)), until.map(|time| time.end(now))))
+        let (since, until) = (since.map(|time| time.at(now)), until.map(|time| time.end(now)));
+        // An empty result would look as if nothing had happened.
+        if let Some((since, until)) = since.zip(until).filter(|(since, until)| since >= until) {
+            let text = format!("the range is empty, because it starts at {since} and ends at {until}");
+            return Err(Failure::new(Exit::Invalid, text).hint("give --since an earlier time than --until"));
+        }
+        if let Some(since) = since.filter(|since| *since > now) {
+            note(&format!("warning: the range starts in the future, at {since}: a time without an offset is in UTC"));
+        }
+        Ok((since, until))
     }
 }
 

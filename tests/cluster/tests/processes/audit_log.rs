@@ -104,6 +104,8 @@ async fn check_key_usage(cluster: &Cluster, root: &Client, rounds: usize) {
     assert_eq!(encrypt["allowed_count"], rounds);
     assert_eq!(decrypt["failed_count"], rounds);
     assert!(uses("key usage orders --during 2020-02").is_empty());
+    assert!(!run("key usage orders --since 23:00 --until 1:00").status.success());
+    assert!(String::from_utf8_lossy(&run("key usage orders --since 2200-01").stderr).contains("starts in the future"));
     assert_eq!(run("key usage mistyped").status.code(), Some(3));
     assert!(parse_json(&run("key usage orders --limit 1"))["warnings"].to_string().contains("truncated"));
 

@@ -2702,7 +2702,7 @@ pub struct Certificate {
     /// DER-encoded CA certificates, from the issuer's to the root. Empty if the issuer's version was deleted.
     #[prost(bytes = "vec", repeated, tag = "14")]
     pub chain: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// Whether the namespace has an unrevoked certificate for the same names that expires later.
+    /// Whether the namespace has an unrevoked certificate for the same names that was issued later and expires later.
     #[prost(bool, tag = "15")]
     pub renewed: bool,
     /// The generated private key as PKCS#8 DER, in the response to a request with `generated_key_type`. It is not stored.

@@ -41,9 +41,9 @@ impl Mutation<AccessFeature> for wire::GrantRoleRequest {
             return Err(Refusal::invalid("`expire_time` is output only: set `ttl` instead"));
         }
         check_may_change(context, &binding)?;
-        let is_from_login_link =
-            context.caller.front_end == FrontEnd::Console && context.caller.authentication.is_token;
-        if is_from_login_link && (binding.scope.namespace().is_none() || binding.role == Role::PolicyAdmin) {
+        if is_from_login_link(context.caller)
+            && (binding.scope.namespace().is_none() || binding.role == Role::PolicyAdmin)
+        {
             let text = "the session of a login link cannot grant `policy-admin` or a cluster-wide role: use the CLI";
             return Err(Refusal::new(Reason::PermissionDenied, text));
         }
@@ -113,6 +113,10 @@ pub(super) fn check_may_manage_admin(
     holder: &Principal,
     is_break_glass: bool,
 ) -> Result<(), Refusal> {
+    if is_break_glass && is_from_login_link(context.caller) {
+        let text = "the session of a login link cannot create or change a break-glass admin: use the CLI";
+        return Err(Refusal::new(Reason::PermissionDenied, text));
+    }
     if is_break_glass {
         return context
             .state
@@ -123,6 +127,10 @@ pub(super) fn check_may_manage_admin(
     }
     let text = format!("this change affects the role `admin` of `{holder}`: only an admin can make it");
     Err(Refusal::new(Reason::PermissionDenied, text))
+}
+
+fn is_from_login_link(caller: &Caller) -> bool {
+    caller.front_end == FrontEnd::Console && caller.authentication.is_token
 }
 
 fn check_may_change(context: &MutationContext<'_>, binding: &Binding) -> Result<(), Refusal> {

@@ -161,6 +161,7 @@ class AllPages(ConsoleTest):
         explain = f"principal={shop_id('reports')}&action=Decrypt&resource=namespaces/shop/keys/cards"
         record = cluster.json("security", "finding", "describe", incident)["evidence"][0]["record"]
         serial = shop.cli("ca", "certificate", "list")[0]["serial"]
+        account = shop.cli("ca", "acme-account", "list")[0]["name"]
         # The name, the path, and text that the page shows only if it has loaded the cluster's data.
         pages = [
             ("overview", "", "All nodes are healthy"),
@@ -188,6 +189,7 @@ class AllPages(ConsoleTest):
             ("certificate-revoke", f"certificates/shop/{serial}/revoke", f"www.{DNS_SUFFIX}"),
             ("certificate-profiles", "certificates/profiles?ns=shop", DNS_SUFFIX),
             ("acme-accounts", "resources/acme-accounts?ns=shop", "Valid"),
+            ("acme-account", f"resources/acme-accounts/deactivate?name={account}", "deletes its orders"),
             ("certificate-issuers", "certificate-issuers", "chancery ca issuer renew legacy"),
             ("roles", "roles?ns=shop", "key-user"),
             ("role-grant-cluster", "roles/grant?scope=cluster", "--cluster-wide"),
@@ -1094,6 +1096,14 @@ class Resources(ConsoleTest):
         self.assertTrue(is_scheduled(), tab.text())
         self.follow("keys/pay/token", "Restore", "Restore key")
         self.assertFalse(is_scheduled())
+
+    def test_login_link_cannot_lock_an_admin_out(self):
+        self.cluster.add_operator("ann", "auditor")
+        self.cluster.cli("role", "grant", "operators/ann", "admin", "--cluster-wide")
+        self.tab.open("resources/operators/revoke?name=operators/ann")
+        self.assertEqual(self.tab.submit("Revoke operator", {"Name": "ann"}).status, 403)
+        self.tab.open("resources/roles/revoke?principal=operators/ann&role=admin&scope=cluster")
+        self.assertEqual(self.tab.submit("Revoke role").status, 403)
 
     def test_find_an_approle_and_revoke_its_secret_id(self):
         tab, secret = self.tab, self.cluster.cli("auth", "login-role", "create-secret-id", "app").strip()

@@ -202,6 +202,7 @@ fn consequences(action: Action) -> Vec<String> {
         Action::ApplyPolicies => {
             "Deletes the policy. Calls that it forbids may then succeed, and those it permits fail"
         }
+        Action::DeleteRule => "Deletes the rule, so that it raises no more findings",
         Action::RevokeRole => "The principal loses this access at once, unless another role or a policy gives it",
         Action::RevokeAccessTokens => "No node accepts the token anymore. If it is your session's, you are logged out",
         Action::RevokeOperator => {

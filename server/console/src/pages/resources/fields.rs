@@ -14,6 +14,7 @@ pub(super) fn label(name: &str) -> String {
     let is_acronym = |word: &str| ACRONYMS.split(' ').any(|acronym| acronym == word);
     let word = |word: &str| match (word, word.strip_suffix('s')) {
         ("ttl", _) => "lifetime".to_owned(),
+        ("bytes", _) => "in bytes".to_owned(),
         ("mib", _) => "in MiB".to_owned(),
         _ if is_acronym(word) => word.to_uppercase(),
         (_, Some(singular)) if is_acronym(singular) => singular.to_uppercase() + "s",
@@ -46,6 +47,9 @@ pub(super) fn column(item: &Item, name: &str) -> Cell {
 /// Shows every field that is set, except encoded certificates.
 pub(super) fn details(item: &Item) -> Vec<Part> {
     let mut fields = item.fields.clone();
+    // The API omits a zero, which matters if the default is another number.
+    let zeros = item.settings().into_iter().filter(|setting| setting.text == "0");
+    fields.extend(zeros.map(|setting| (setting.name, Value::from(0_u64))));
     fields.retain(|name, _| !["name", "etag", "text", "chain", "roots", "versions"].contains(&name.as_str()));
     let text = Some(item.text("text")).filter(|text| !text.is_empty()).map(|text| Part::Code(text.to_owned()));
     [Part::Facts(facts("", &fields))].into_iter().chain(text).collect()
@@ -54,6 +58,7 @@ pub(super) fn details(item: &Item) -> Vec<Part> {
 fn facts(prefix: &str, fields: &Map<String, Value>) -> Vec<(String, Cell)> {
     let fact = |(name, value): (&String, &Value)| match value {
         Value::Object(nested) if name != "labels" => facts(&format!("{prefix}{name}_"), nested),
+        _ if prefix.trim_end_matches('_') == name.as_str() => vec![(label(name), cell(name, value))],
         _ => vec![(label(&format!("{prefix}{name}")), cell(name, value))],
     };
     fields.iter().flat_map(fact).collect()

@@ -205,7 +205,7 @@ fn detection() -> Vec<Kind> {
             .ids(&["key"])
             .columns("updated_by update_time")
             .command("security canary", &[("Delete", Action::DeleteCanary)]),
-        kind("window", "Windows", Action::ListWindows, "Maintenance and drills, during which alerts are expected.")
+        kind("window", "Maintenance windows", Action::ListWindows, "Periods and drills with expected alerts.")
             .columns("kind subject reason start_time end_time")
             .command("security window", &[("Delete", Action::DeleteWindow)]),
         kind("signals of", "Risk signals", Action::ListSignals, "The reported risk of users and their devices.")

@@ -50,8 +50,11 @@ pub(crate) async fn list(context: Context) -> Response {
     let filter = search_filter(searched, "", search);
     let fetch =
         Listing::fetch(context, |token| read(context, kind.read, list_request(kind, &namespace, &filter, &token)));
-    let command = if kind.command.is_empty() { String::new() } else { format!("chancery {} --help", kind.command) };
-    let advice = if command.is_empty() { "" } else { "You can add one on the command line." };
+    let (advice, command) = match kind.command {
+        "" => ("", String::new()),
+        "ca acme-account" => ("A client registers with an ACME key.", "chancery ca acme-key --help".to_owned()),
+        noun => ("You can add one on the command line.", format!("chancery {noun} --help")),
+    };
     let empty = if search.is_empty() { Part::empty("There are none", advice, &command) } else { no_matches() };
     let parts = match fetch.await {
         Ok(listing) => listing.parts(context, |items| table(kind, items), empty),

@@ -266,7 +266,7 @@ class AllPages(ConsoleTest):
     def test_overview_says_what_the_cluster_survives_and_what_needs_attention(self):
         tab = self.new_tab()
         tab.wait_for_text("Any 1 of the 3 voters can fail")
-        self.assert_shows(tab, "cannot survive the loss of site", "chancery ca issuer renew legacy")
+        self.assert_shows(tab, "cannot survive the loss of site", "chancery ca issuer describe legacy")
         self.assertIn("Critical", tab.column("Needs attention"))
         self.assertIn(f"wiki.{DNS_SUFFIX}", str(tab.column("Expiring next", 2)))
         self.assertNotRegex(tab.text(), "No data|stops signing")

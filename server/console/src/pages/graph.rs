@@ -84,7 +84,7 @@ pub(crate) async fn key_callers(context: &Context, namespace: &str, key: &str) -
         }
         Err(failure) => parts.extend(failure.parts()),
     }
-    parts.push(Part::Command(format!("chancery key usage {} --namespace {namespace}", short_name(key))));
+    parts.push(Part::Command(format!("chancery key usage {} --since 7d --namespace {namespace}", short_name(key))));
     let description =
         "In the last 24 hours. The command also finds older uses, exports, and re-encryptions to this key.";
     Some(Section::new("Who used this key", parts).description(description).live())

@@ -287,7 +287,7 @@ class AllPages(ConsoleTest):
         self.assertIn(service, tab.column("Access"))
         self.assertNotIn("not complete", tab.text())
         self.assertEqual([each.splitlines()[0] for each in tab.column("Versions", 1)], ["Enabled", "Below minimum"])
-        wait_for("the calls on all nodes", lambda: tab.column("Callers", 2) == ["3"])
+        wait_for("the calls on all nodes", lambda: tab.column("Callers", 2) == [str(len(cluster.nodes))])
         self.assertEqual(tab.column("Callers"), ["operators/root"])
         self.assertIn("operators/root", shell(cluster, tab.page.locator(".command code").inner_text()))
         self.check_page(tab, "key-below-minimum")

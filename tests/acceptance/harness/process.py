@@ -14,8 +14,7 @@ import time
 TIMEOUT = 120
 
 # Below the ephemeral range, so that the ports of a stopped node stay free.
-# The fault scenarios, which CI runs at the same time, use the ports below this range.
-_ports = itertools.count(random.randrange(16_384, 30_000))
+_ports = itertools.count(random.randrange(10_000, 30_000))
 
 
 class CommandFailed(AssertionError):

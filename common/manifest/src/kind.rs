@@ -295,6 +295,13 @@ pub(crate) fn immutable(field: &str, old: Option<&Fields>) -> String {
     format!("`{field}` is {value} and cannot be changed: declare that, or use another name")
 }
 
+/// Encodes a request for `action` with those of `values` for which it has a field.
+pub(crate) fn encode_request(action: Action, mut values: Fields) -> Result<Vec<u8>, String> {
+    let input = descriptors::method(action.as_str()).ok_or("unknown RPC")?.input();
+    values.retain(|name, _| input.get_field_by_name(name).is_some());
+    Ok(codec::to_message(&input, &values)?.encode_to_vec())
+}
+
 /// Returns a text as the cluster stores it. A reference to another resource can be its short name.
 fn canonical_text(field: &str, text: &str, namespace: Option<&str>) -> String {
     let reference =

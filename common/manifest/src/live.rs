@@ -10,7 +10,6 @@ use types::{Action, Reason, Refusal};
 
 use crate::codec::{self, Fields};
 use crate::kind::{self, Id, Kind, Naming, Status};
-use crate::step::Step;
 
 /// A cluster, as its caller may read it.
 pub trait Cluster: Sync {
@@ -78,7 +77,7 @@ pub(crate) async fn list(cluster: &dyn Cluster, kind: &Kind, namespace: Option<&
 pub(crate) async fn read(cluster: &dyn Cluster, action: Action, values: Fields) -> Result<Fields, Refusal> {
     let internal = |problem: String| Refusal::new(Reason::Internal, format!("{}: {problem}", action.as_str()));
     let method = proto::descriptors::method(action.as_str()).ok_or_else(|| internal("unknown RPC".to_owned()))?;
-    let request = Step::call(action, values).map_err(internal)?.request;
+    let request = kind::encode_request(action, values).map_err(internal)?;
     let response = cluster.call(action, request).await?;
     let response = DynamicMessage::decode(method.output(), response.as_slice());
     response.map(|message| codec::from_message(&message)).map_err(|error| internal(error.to_string()))

@@ -1,6 +1,5 @@
 //! Builds the requests that make edits. Equal edits always give equal bytes, because an approval covers their hash.
 
-use prost::Message as _;
 use serde_json::{Value, json};
 use types::Action;
 use types::limits::{ENTRY_BATCH_AUDIT_BYTES_MAX, ENTRY_BATCH_BYTES_MAX, ENTRY_BATCH_MAX};
@@ -27,10 +26,8 @@ impl Step {
     ///
     /// # Errors
     /// Fails if a value does not fit its field.
-    pub fn call(action: Action, mut values: serde_json::Map<String, Value>) -> Result<Self, String> {
-        let input = proto::descriptors::method(action.as_str()).ok_or("unknown RPC")?.input();
-        values.retain(|name, _| input.get_field_by_name(name).is_some());
-        Ok(Self { action, request: codec::to_message(&input, &values)?.encode_to_vec() })
+    pub fn call(action: Action, values: serde_json::Map<String, Value>) -> Result<Self, String> {
+        Ok(Self { action, request: kind::encode_request(action, values)? })
     }
 
     /// Returns the request to send, with its idempotency key.

@@ -6,7 +6,8 @@ use http::StatusCode;
 
 use super::context::Context;
 use super::failure::Failure;
-use super::navigation::{Area, Group, sidebar};
+use super::navigation::Area;
+use super::sidebar::{Group, sidebar};
 use super::view::{Control, Form, Kind, Link, Part, Section};
 use crate::public::render;
 

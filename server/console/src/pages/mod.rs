@@ -12,6 +12,7 @@ mod findings;
 mod graph;
 mod identities;
 mod keys;
+mod kinds;
 mod layout;
 mod metrics;
 mod navigation;
@@ -23,6 +24,7 @@ mod responses;
 mod review;
 mod roles;
 mod rules;
+mod sidebar;
 mod subjects;
 mod view;
 
@@ -47,7 +49,7 @@ pub(crate) fn routes() -> Router<Console> {
         .route("/console/keys/{ns}/{key}/{change}", get(keys::change::confirm).post(keys::change::confirm))
         .route("/console/identities", get(identities::list_entries))
         .route(register::PATH, get(register::show).post(register::show))
-        .route(workload::PATH, get(workload::show))
+        .route(navigation::WORKLOAD_PATH, get(workload::show))
         .route("/console/agents", get(identities::list_agents))
         .route("/console/certificates", get(certificates::list))
         .route(issue::PATH, get(issue::show).post(issue::show))

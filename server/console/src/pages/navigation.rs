@@ -1,11 +1,13 @@
 //! The areas of the console, which of them a user is offered, and the namespace that each shows.
 
 use proto::cluster::v1::ListNamespacesRequest;
-use types::Action;
+use types::{Action, SpiffeId};
 
 use super::context::{Context, url};
 use super::view::{Field, short_name};
 
+/// The path of a workload's page.
+pub(crate) const WORKLOAD_PATH: &str = "/console/identities/workload";
 /// Maximum number of namespaces in the switcher. With more, the user types the name.
 const SWITCHER_NAMESPACES_MAX: i32 = 200;
 
@@ -185,47 +187,34 @@ pub(crate) const AUDIT: Area = Area {
     extent: Extent::ClusterOrNamespace,
 };
 
-/// The areas under one heading of the sidebar.
-pub(crate) struct Group {
-    pub(crate) label: &'static str,
-    pub(crate) items: Vec<Item>,
-}
-
-/// A link in the sidebar.
-pub(crate) struct Item {
-    pub(crate) area: Area,
-    pub(crate) href: String,
-    pub(crate) is_current: bool,
-}
-
-/// Returns the areas that the user's roles give access to.
-pub(crate) fn sidebar(context: &Context, current: Area) -> Vec<Group> {
-    let group = |label: &'static str, areas: &[Area]| {
-        let offered = areas.iter().filter(|area| area.is_offered(context));
-        let item =
-            |area: &Area| Item { area: *area, href: area.href(context), is_current: area.shortcut == current.shortcut };
-        Group { label, items: offered.map(item).collect() }
-    };
-    let groups = [
-        group("", &[OVERVIEW]),
-        group("Resources", &[KEYS, SUBJECTS, IDENTITIES, AGENTS, CERTIFICATES, CERTIFICATE_ISSUERS, RESOURCES]),
-        group("Security", &[FINDINGS, RESPONSES, GRAPH, RULES, METRICS]),
-        group("Governance", &[ROLES, POLICIES, APPROVALS, COMPLIANCE, AUDIT]),
-    ];
-    groups.into_iter().filter(|group| !group.items.is_empty()).collect()
-}
-
 /// Returns the `parent` of a request for `namespace`. It is empty for the whole cluster.
 pub(crate) fn parent(namespace: &str) -> String {
     if namespace.is_empty() { String::new() } else { format!("namespaces/{namespace}") }
 }
 
+/// Returns the page of the key with this resource name, or an empty string if it does not name a key.
+pub(crate) fn key_href(name: &str) -> String {
+    match name.split('/').collect::<Vec<_>>().as_slice() {
+        ["namespaces", namespace, "keys", key] => format!("{}/{namespace}/{key}", KEYS.path),
+        _ => String::new(),
+    }
+}
+
+/// Returns the page of the workload with this SPIFFE ID.
+pub(crate) fn workload_href(namespace: &str, id: &str) -> String {
+    url(WORKLOAD_PATH, &[("ns", namespace), ("workload", id)])
+}
+
+/// Returns the page of a principal if it is a workload whose entries the user may list, or else an empty string.
+pub(crate) fn principal_href(context: &Context, principal: &str) -> String {
+    let namespace = SpiffeId::parse(principal).ok().and_then(|id| id.namespace_in_path());
+    let namespace = namespace.filter(|namespace| context.access.allows(Action::ListEntries, namespace.as_str()));
+    namespace.map(|namespace| workload_href(namespace.as_str(), principal)).unwrap_or_default()
+}
+
 impl Area {
     /// Returns whether the user's roles give access to the area, in at least one namespace.
     pub(crate) fn is_offered(self, context: &Context) -> bool {
-        if self.path == RESOURCES.path {
-            return super::resources::is_offered(context);
-        }
         self.action == Action::WhoAmI
             || context.access.allows(self.action, "")
             || (self.extent != Extent::Cluster && !context.access.namespaces(self.action).is_empty())

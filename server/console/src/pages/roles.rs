@@ -8,7 +8,7 @@ use super::context::{Context, url};
 use super::failure::Failure;
 use super::identities::workload;
 use super::layout::Page;
-use super::navigation::{GRANTS, ROLES, parent};
+use super::navigation::{GRANTS, ROLES, parent, principal_href};
 use super::paging::{Listing, PAGE_SIZE, no_matches, search_filter};
 use super::resources;
 use super::view::{Cell, Field, Form, Link, Part, Section, Tone, budget};
@@ -105,7 +105,7 @@ fn table(context: &Context, bindings: &[Binding]) -> Part {
         let ids = [&binding.principal, &binding.role, &binding.scope].map(String::as_str);
         let may_revoke = context.access.allows(Action::RevokeRole, binding.scope.split('/').nth(1).unwrap_or_default());
         [
-            Cell::name(&binding.principal).link(workload::principal_href(context, &binding.principal)),
+            Cell::name(&binding.principal).link(principal_href(context, &binding.principal)),
             Cell::text(&binding.role).link(resources::href(Action::ListBindings, "view", &ids)),
             Cell::name(&binding.scope),
             Cell::time(binding.expire_time),

@@ -9,9 +9,8 @@ use types::Action;
 
 use super::context::Context;
 use super::failure::Failure;
-use super::identities::workload;
 use super::layout::Page;
-use super::navigation::AUDIT;
+use super::navigation::{AUDIT, principal_href};
 use super::paging::{Listing, PAGE_SIZE, no_matches};
 use super::view::{Cell, Field, Form, Part, Section, Tone};
 
@@ -105,7 +104,7 @@ fn table(context: &Context, records: &[Record]) -> Part {
         [
             Cell::text(id).link(href),
             Cell::time(record.time),
-            Cell::name(&record.principal).link(workload::principal_href(context, &record.principal)),
+            Cell::name(&record.principal).link(principal_href(context, &record.principal)),
             Cell::text(&record.action),
             Cell::name(&record.resource).note(details),
             outcome(record),

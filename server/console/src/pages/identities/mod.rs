@@ -12,7 +12,7 @@ use types::{Action, Time};
 
 use super::context::{Context, url};
 use super::layout::Page;
-use super::navigation::{AGENTS, IDENTITIES, parent};
+use super::navigation::{AGENTS, IDENTITIES, parent, workload_href};
 use super::paging::{Listing, PAGE_SIZE, no_matches, search_filter};
 use super::resources;
 use super::view::{Cell, Field, Form, Link, Part, Section, Tone, duration, short_name, time};
@@ -42,12 +42,12 @@ pub(crate) async fn list_entries(context: Context) -> Response {
     } else {
         no_matches()
     };
-    let table = |entries: &[Entry]| entry_table(entries, |entry| workload::href(&namespace, &entry.spiffe_id));
+    let table = |entries: &[Entry]| entry_table(entries, |entry| workload_href(&namespace, &entry.spiffe_id));
     let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, table, empty));
     let register = Link::new("Register workload", url(register::PATH, &[("ns", namespace.as_str())])).primary();
     let search_field = Field::search("q", "Search", search).placeholder("Part of a SPIFFE ID, or a filter");
     Page::main(IDENTITIES, "The SPIFFE IDs that agents deliver to workloads.")
-        .actions([Link::new("Check a workload", workload::href(&namespace, ""))])
+        .actions([Link::new("Check a workload", workload_href(&namespace, ""))])
         .actions(context.access.allows(Action::CreateEntry, &namespace).then_some(register))
         .filters(Form::filters(IDENTITIES.path, "Apply").field(switcher).field(search_field))
         .section(Section::new("Registration entries", parts).live_if(search.is_empty()))

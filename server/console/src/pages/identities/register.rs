@@ -7,7 +7,7 @@ use super::workload;
 use crate::pages::context::Context;
 use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
-use crate::pages::navigation::{IDENTITIES, parent};
+use crate::pages::navigation::{IDENTITIES, parent, workload_href};
 use crate::pages::view::{Field, short_name};
 
 pub(crate) const PATH: &str = "/console/identities/new";
@@ -18,7 +18,7 @@ pub(crate) async fn show(context: Context) -> Response {
     if context.is_post {
         match submit(&context, &namespace).await {
             Ok(Entry { spiffe_id, .. }) => {
-                return context.redirect(&workload::href(&namespace, &spiffe_id), &format!("Registered {spiffe_id}."));
+                return context.redirect(&workload_href(&namespace, &spiffe_id), &format!("Registered {spiffe_id}."));
             }
             Err(error) => failure = Some(error),
         }

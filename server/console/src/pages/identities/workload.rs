@@ -20,13 +20,11 @@ use crate::pages::audit::record_href;
 use crate::pages::context::{Context, url};
 use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
-use crate::pages::navigation::{IDENTITIES, parent};
+use crate::pages::navigation::{IDENTITIES, WORKLOAD_PATH, parent, workload_href};
 use crate::pages::paging::{Listing, quote};
 use crate::pages::roles::GRANT_PATH;
 use crate::pages::view::{Cell, Field, Form, Link, Part, Section, Tone, short_name, time};
 use crate::pages::{resources, review};
-
-pub(crate) const PATH: &str = "/console/identities/workload";
 
 /// The silence after which an agent may be disconnected. It reports its posture every 5 minutes by default.
 const AGENT_SILENCE_MAX: Millis = Millis::from_secs(11 * 60);
@@ -46,7 +44,7 @@ struct Workload<'a> {
 pub(crate) async fn show(context: Context) -> Response {
     let (namespace, name) = (IDENTITIES.namespace(&context), context.param("workload"));
     let field = Field::search("workload", "Name or SPIFFE ID", name).required();
-    let form = Form::filters(PATH, "Check").field(IDENTITIES.switcher(&context, "").await).field(field);
+    let form = Form::filters(WORKLOAD_PATH, "Check").field(IDENTITIES.switcher(&context, "").await).field(field);
     let page = Page::detail(IDENTITIES, "Check a workload", "Why a workload has no identity, or was denied.");
     let page = page.filters(form);
     if name.is_empty() {
@@ -69,18 +67,6 @@ pub(crate) async fn show(context: Context) -> Response {
     .render(&context)
 }
 
-/// Returns the page of the workload with this SPIFFE ID.
-pub(crate) fn href(namespace: &str, id: &str) -> String {
-    url(PATH, &[("ns", namespace), ("workload", id)])
-}
-
-/// Returns the page of a principal if it is a workload whose entries the user may list, or else an empty string.
-pub(crate) fn principal_href(context: &Context, principal: &str) -> String {
-    let namespace = SpiffeId::parse(principal).ok().and_then(|id| id.namespace_in_path());
-    let namespace = namespace.filter(|namespace| context.access.allows(Action::ListEntries, namespace.as_str()));
-    namespace.map(|namespace| href(namespace.as_str(), principal)).unwrap_or_default()
-}
-
 /// Returns the page of a principal if it is a SPIFFE ID that no entry has, as far as the user can see.
 pub(crate) async fn href_if_unregistered(context: &Context, namespace: &str, principal: &str) -> Option<String> {
     // The workload of a login role has no entry.
@@ -89,7 +75,7 @@ pub(crate) async fn href_if_unregistered(context: &Context, namespace: &str, pri
     }
     let workload = Workload::resolve(context, namespace.to_owned(), principal).await.ok()?;
     let is_unregistered = workload.allows(Action::ListEntries) && workload.entries().await.ok()?.items.is_empty();
-    is_unregistered.then(|| href(&workload.namespace, principal))
+    is_unregistered.then(|| workload_href(&workload.namespace, principal))
 }
 
 /// Expands a name to a path in the namespace, as the CLI does.

@@ -4,11 +4,11 @@ use axum::response::Response;
 use proto::kms::v1::{Algorithm, CreateKeyRequest, DisableKeyRequest, EnableKeyRequest, Key, RotateKeyRequest};
 use types::Action;
 
-use super::{algorithm_name, href, requested_name};
+use super::{algorithm_name, requested_name};
 use crate::pages::context::Context;
 use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
-use crate::pages::navigation::{KEYS, parent};
+use crate::pages::navigation::{KEYS, key_href, parent};
 use crate::pages::view::{Field, Part, Tone, short_name};
 use crate::public::not_found;
 
@@ -17,7 +17,9 @@ pub(crate) async fn create(context: Context) -> Response {
     let mut failure = None;
     if context.is_post {
         match create_key(&context, &namespace).await {
-            Ok(key) => return context.redirect(&href(&key.name), &format!("Created key {}.", short_name(&key.name))),
+            Ok(key) => {
+                return context.redirect(&key_href(&key.name), &format!("Created key {}.", short_name(&key.name)));
+            }
             Err(error) => failure = Some(error),
         }
     }
@@ -67,13 +69,13 @@ pub(crate) async fn confirm(context: Context) -> Response {
     let mut failure = None;
     if context.is_post {
         match change_key(&context, action).await {
-            Ok(result) => return context.redirect(&href(&name), &result),
+            Ok(result) => return context.redirect(&key_href(&name), &result),
             Err(error) => failure = Some(error),
         }
     }
     let [change, key, namespace] = ["change", "key", "ns"].map(|name| context.param(name));
     let command = format!("chancery key {change} {key} --namespace {namespace}");
-    let form = context.change_form(submit, &command, failure.as_ref()).cancel(&href(&name));
+    let form = context.change_form(submit, &command, failure.as_ref()).cancel(&key_href(&name));
     let form = if action == Action::DisableKey { form.dangerous() } else { form };
     Page::detail(KEYS, &format!("{submit} {key}?"), &name)
         .change(vec![consequence], form, failure.as_ref())

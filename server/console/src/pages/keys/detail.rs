@@ -7,11 +7,11 @@ use proto::kms::v1::{
 use proto::security::v1::GetBudgetUsageRequest;
 use types::Action;
 
-use super::{algorithm_name, href, requested_name, state, trial};
+use super::{algorithm_name, requested_name, state, trial};
 use crate::pages::context::{Context, url};
 use crate::pages::graph;
 use crate::pages::layout::Page;
-use crate::pages::navigation::{AUDIT, KEYS};
+use crate::pages::navigation::{AUDIT, KEYS, key_href};
 use crate::pages::paging::{Listing, PAGE_SIZE};
 use crate::pages::resources;
 use crate::pages::review;
@@ -28,7 +28,7 @@ pub(crate) async fn show(context: Context) -> Response {
     };
     let allows = |action: Action| context.access.allows_on_key(action, namespace, &key);
     let change = |action: Action, label: &'static str, path: &str| {
-        (key.destroy_time.is_none() && allows(action)).then(|| Link::new(label, format!("{}/{path}", href(&name))))
+        (key.destroy_time.is_none() && allows(action)).then(|| Link::new(label, format!("{}/{path}", key_href(&name))))
     };
     let is_scheduled = key.scheduled_destroy_time.is_some();
     let form = |action: Action, label: &'static str| {
@@ -40,7 +40,7 @@ pub(crate) async fn show(context: Context) -> Response {
     let may_try = key.enabled && trial::actions(&key).is_some_and(|actions| actions.into_iter().any(allows));
     let may_rotate = !key.rotation_paused && key.kmip.is_none() && !is_scheduled;
     let page = Page::detail(KEYS, title, &name)
-        .actions(may_try.then(|| Link::new("Try it", format!("{}/try", href(&name)))))
+        .actions(may_try.then(|| Link::new("Try it", format!("{}/try", key_href(&name)))))
         .actions(context.access.allows(Action::SearchRecords, namespace).then_some(audit))
         .actions(form(Action::UpdateKey, "Edit").filter(|_| key.kmip.is_none()))
         .actions(form(Action::DestroyKey, "Destroy").filter(|_| !key.enabled))

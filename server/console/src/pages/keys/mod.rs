@@ -10,7 +10,7 @@ use types::{Action, KeyName};
 
 use super::context::{Context, url};
 use super::layout::Page;
-use super::navigation::{KEYS, parent};
+use super::navigation::{KEYS, key_href, parent};
 use super::paging::{Listing, PAGE_SIZE, no_matches, quote, search_filter};
 use super::view::{Cell, Field, Form, Link, Part, Section, Tone, enum_name, short_name};
 
@@ -52,14 +52,6 @@ pub(crate) async fn list(context: Context) -> Response {
         .render(context)
 }
 
-/// Returns the page of the key with this resource name, or an empty string if it does not name a key.
-pub(crate) fn href(name: &str) -> String {
-    match name.split('/').collect::<Vec<_>>().as_slice() {
-        ["namespaces", namespace, "keys", key] => format!("{}/{namespace}/{key}", KEYS.path),
-        _ => String::new(),
-    }
-}
-
 /// Returns the account in the key's ARN, if it has one.
 fn aws_account(key: &Key) -> Option<&str> {
     key.aws_arn.split(':').nth(4)
@@ -68,7 +60,7 @@ fn aws_account(key: &Key) -> Option<&str> {
 fn table(keys: &[Key]) -> Part {
     let rows = keys.iter().map(|key| {
         [
-            Cell::text(short_name(&key.name)).link(href(&key.name)).note(other_name(key)),
+            Cell::text(short_name(&key.name)).link(key_href(&key.name)).note(other_name(key)),
             state(key),
             Cell::name(algorithm_name(key.algorithm())),
             Cell::number(u64::from(key.primary_version)),

@@ -11,11 +11,11 @@ use proto::kms::v1::{
 };
 use types::Action;
 
-use super::{algorithm_name, href, requested_name};
+use super::{algorithm_name, requested_name};
 use crate::pages::context::Context;
 use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
-use crate::pages::navigation::{KEYS, parent};
+use crate::pages::navigation::{KEYS, key_href, parent};
 use crate::pages::view::{Field, Form, Link, Part, Section, Tone};
 
 /// The values of the fields, of which each form has some.
@@ -35,7 +35,7 @@ pub(crate) async fn show(context: Context) -> Response {
         Ok(key) => key,
         Err(failure) => return Page::failed(KEYS, &title, &failure).render(&context),
     };
-    let page = Page::detail(KEYS, &title, &name).actions([Link::new("View key", href(&name))]);
+    let page = Page::detail(KEYS, &title, &name).actions([Link::new("View key", key_href(&name))]);
     let Some(actions) = actions(&key) else {
         let empty = Part::empty("This key cannot be tried here", "Use the command line.", "");
         return page.section(Section::dialog(vec![empty])).render(&context);

@@ -15,9 +15,8 @@ use types::Action;
 use self::attention::Attention;
 use super::context::{Context, url};
 use super::failure::Failure;
-use super::keys;
 use super::layout::Page;
-use super::navigation::{FINDINGS, IDENTITIES, KEYS, OVERVIEW, parent};
+use super::navigation::{FINDINGS, IDENTITIES, KEYS, OVERVIEW, key_href, parent};
 use super::view::{Cell, Part, Section, Tone, budget, capitalize, enum_name, grouped};
 
 /// Maximum number of namespaces for which one section makes a call each.
@@ -173,7 +172,7 @@ fn roles(context: &Context) -> Section {
         let scope = Cell::name(&binding.scope);
         [
             Cell::text(&binding.role),
-            scope.link(keys::href(&binding.scope)),
+            scope.link(key_href(&binding.scope)),
             Cell::time(binding.expire_time),
             Cell::text(budget(binding.budget)),
             link(Action::ListKeys, "View keys", KEYS.path),

@@ -2,7 +2,6 @@
 
 pub(crate) mod change;
 mod fields;
-mod kinds;
 #[cfg(test)]
 mod tests;
 
@@ -11,12 +10,11 @@ use manifest::Item;
 use serde_json::{Value, json};
 use types::{Action, Reason, Refusal};
 
-use self::kinds::{GROUPS, Kind};
 use super::context::{Context, url};
 use super::failure::Failure;
-use super::identities::workload;
+use super::kinds::{self, GROUPS, Kind};
 use super::layout::Page;
-use super::navigation::{Extent, RESOURCES, parent};
+use super::navigation::{Extent, RESOURCES, key_href, parent, principal_href};
 use super::paging::{Listing, PAGE_SIZE, no_matches, quote, search_filter};
 use super::view::{Cell, Field, Form, Link, Part, Section, capitalize, short_name};
 use crate::public::not_found;
@@ -84,7 +82,7 @@ pub(crate) async fn show(context: Context) -> Response {
     let principal = item.text(if kind.read == Action::ListOperators { "name" } else { "spiffe_id" });
     let has_tokens = matches!(kind.read, Action::ListOperators | Action::ListLoginRoles);
     let tokens = url("/console/resources/tokens", &[("q", format!("principal = {}", quote(principal)).as_str())]);
-    let check = Some(workload::principal_href(&context, principal)).filter(|href| !href.is_empty());
+    let check = Some(principal_href(&context, principal)).filter(|href| !href.is_empty());
     Page::detail(kind.area(), &capitalize(&target.title()), &target.ids.join(" · "))
         .actions(check.map(|href| Link::new("Check workload", href)))
         .actions((has_tokens && allows(Action::ListAccessTokens)).then(|| Link::new("Tokens", tokens)))
@@ -100,11 +98,6 @@ pub(crate) fn href(list: Action, page: &str, ids: &[&str]) -> String {
     let ids_by_param = kind.ids.iter().copied().map(param_name).zip(ids.iter().copied());
     let params: Vec<_> = [("ns", namespace_in(ids))].into_iter().chain(ids_by_param).collect();
     url(&format!("{}/{page}", kind.path), &params)
-}
-
-/// Returns whether the user may read any kind that has no other place in the sidebar.
-pub(crate) fn is_offered(context: &Context) -> bool {
-    kinds::all().any(|kind| kind.own_list.is_none() && kind.area().is_offered(context))
 }
 
 impl<'a> Target<'a> {
@@ -139,7 +132,7 @@ impl<'a> Target<'a> {
 
     fn href(&self, page: &str) -> String {
         match (self.kind.read, page, self.ids.first()) {
-            (Action::ListKeys, "view", Some(name)) => super::keys::href(name),
+            (Action::ListKeys, "view", Some(name)) => key_href(name),
             _ => href(self.kind.read, page, &self.ids),
         }
     }

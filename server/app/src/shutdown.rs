@@ -7,12 +7,24 @@ use cluster_service::leadership::transfer_leadership;
 use kernel::node::Node;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use types::Reason;
 use types::limits::CALL_TIMEOUT;
 
 /// Timeout for transferring leadership during shutdown.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a draining leader looks for a successor while it has none.
+const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long calls in flight may take once the ports have closed. After a drain, they get up to `CALL_TIMEOUT`.
 const FINISH_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+
+/// The result of an attempt to give up leadership.
+#[derive(PartialEq, Eq)]
+enum StepDown {
+    /// This node is not the leader, or the transfer has succeeded, failed or timed out.
+    Finished,
+    /// No transfer was started, because no other voter can lead now.
+    NoSuccessor,
+}
 
 /// Closes the node's ports when `drain` or `stop` is canceled or the node fails. Returns when the calls in flight have
 /// had enough time. `stop` skips the drain period, or what remains of it.
@@ -38,10 +50,12 @@ pub(crate) async fn run(node: &Node, drain: CancellationToken, stop: Cancellatio
                 tracing::info!("draining: this node stops in {remaining:.0?}, or at once after another signal")
             }
         }
-        step_down(node).await;
+        while step_down(node).await == StepDown::NoSuccessor && since.elapsed() + SUCCESSOR_POLL_INTERVAL < period {
+            sleep(SUCCESSOR_POLL_INTERVAL).await;
+        }
         if let Some(remaining) = period.checked_sub(since.elapsed()) {
             sleep(remaining).await;
-            // No successor may have been available the first time.
+            // A transfer that has failed is repeated only now, because each one pauses writes.
             step_down(node).await;
         }
         node.drain.closing.cancel();
@@ -60,15 +74,20 @@ fn drain_period(node: &Node) -> Duration {
 }
 
 /// Transfers leadership if this node has it, so that the cluster need not wait for an election.
-async fn step_down(node: &Node) {
-    let Ok(unsealed) = node.unsealed() else { return };
+async fn step_down(node: &Node) -> StepDown {
+    let Ok(unsealed) = node.unsealed() else { return StepDown::Finished };
     if !unsealed.is_leader() {
-        return;
+        return StepDown::Finished;
     }
     unsealed.raft.set_elections_enabled(false);
     match timeout(LEADERSHIP_TRANSFER_TIMEOUT, transfer_leadership(node, &unsealed, None)).await {
         Ok(Ok(new_leader)) => tracing::info!(%new_leader, "transferred leadership before stopping"),
+        Ok(Err(refusal)) if refusal.reason == Reason::PreconditionFailed => {
+            tracing::debug!(%refusal, "no other node can lead yet");
+            return StepDown::NoSuccessor;
+        }
         // The remaining nodes will hold an election.
         result => tracing::debug!(?result, "cannot transfer leadership before stopping"),
     }
+    StepDown::Finished
 }

@@ -28,7 +28,16 @@ async fn draining_leader_serves_calls_and_closes_their_connections() {
     body.collect().await.expect("complete body");
     assert_eq!((head.status, head.headers.get(CONNECTION)), (StatusCode::OK, None));
 
+    // The leader has no successor at first, and must keep looking for one.
+    let follower = 1 - leader;
+    let drain = DrainNodeRequest { node: follower as u64 + 1, ..Default::default() };
+    cluster.channel(follower).unary(drain).await.expect("drains the follower");
     cluster.drain(leader);
+    wait_until("the leader to be unready", || async {
+        !cluster.get_from_health_port(leader, "/readyz").await.starts_with("HTTP/1.1 200")
+    })
+    .await;
+    cluster.channel(follower).unary(DrainNodeRequest { undo: true, ..drain }).await.expect("undoes the drain");
     let id = leader as u64 + 1;
     wait_until("the node to be unready and another to lead", || async {
         let status = client.cluster().status(GetStatusRequest {}).await.expect("gets the status");

@@ -8,9 +8,9 @@ use audit::archive::{ArchiveObject, MANIFEST_NAME, parse_object_name};
 use audit::manifest::Manifest;
 use audit::{Checkpoint, Frontier, Head};
 use chancery_client::Client;
-use proto::cluster::v1 as wire;
 use server::config::ArchiveSettings;
 
+use crate::cluster_membership::transfer_leadership;
 use crate::support::keys::{create_key, encrypt};
 use crate::support::{Cluster, ClusterOptions, wait_until};
 
@@ -39,8 +39,7 @@ async fn archive_resumes_after_outage_and_leader_change() {
     .await;
     assert!(!root.exists(), "a missing archive directory should not be created");
 
-    let transfer = wire::TransferLeaderRequest { node: follower as u64 + 1, ..Default::default() };
-    client.cluster().transfer_leader(transfer).await.expect("transfers leadership");
+    transfer_leadership(&client, follower as u64 + 1).await;
     symlink(&share, &root).expect("mounts");
     wait_until("the new leader to resume", || async { has_key(&root, "during-outage") }).await;
     cluster.stop_all().await;

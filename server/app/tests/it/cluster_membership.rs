@@ -185,7 +185,8 @@ async fn stopping_leader_transfers_leadership_first() {
     cluster.stop_all().await;
 }
 
-async fn transfer_leadership(client: &Client, node: u64) {
+/// Makes `node` the leader. One attempt can fail on a busy machine, because the node must first answer a probe in time.
+pub(crate) async fn transfer_leadership(client: &Client, node: u64) {
     let transfer = wire::TransferLeaderRequest { node, ..Default::default() };
     let transferred = || async {
         client.cluster().transfer_leader(transfer).await.is_ok_and(|transferred| transferred.leader == node)

@@ -18,6 +18,7 @@ use transport::tls::unix_channel;
 use transport::trust::{self, TrustDocument, TrustStatement};
 use types::{KeyName, Millis, NamespaceName, NodeId, Reason, SpkiHash};
 
+use crate::cluster_membership::transfer_leadership;
 use crate::support::json_client::JsonClient;
 use crate::support::stolen::StolenNode;
 use crate::support::{Cluster, now, wait_until};
@@ -67,8 +68,7 @@ async fn removed_node_cannot_impersonate_the_cluster_or_read_new_keys() {
     let status = client.cluster().status(wire::GetStatusRequest {}).await.expect("responds");
     assert!(status.recovery_start_time.is_some());
     let successor = if status.leader == 1 { 2 } else { 1 };
-    let transfer = wire::TransferLeaderRequest { node: successor, ..Default::default() };
-    client.cluster().transfer_leader(transfer).await.expect("transfers");
+    transfer_leadership(&client, successor).await;
     assert!(!is_done(&client, "root-key").await);
     cluster.start(learner).await;
     wait_for_step(&client, "key-rotation").await;

@@ -18,6 +18,7 @@ use server::restore::RestoreOptions;
 use types::{Action, Generation, Reason, Time};
 
 use crate::backup_restore::{restore, restore_options};
+use crate::cluster_membership::transfer_leadership;
 use crate::root_key_rotation::{rotate_root_key, wait_for_active_epoch};
 use crate::support::destination::{Destination, Files, read_files, write_files};
 use crate::support::json_client::{JsonClient, assert_contains};
@@ -420,7 +421,7 @@ async fn new_leader_continues_the_log_and_recovery_needs_no_quarantine() {
     let other = cluster.add_node(SealKind::File).await;
     cluster.wait_for_voters(&client, 2).await;
     rotate(&client, ORDERS).await;
-    client.cluster().transfer_leader(Default::default()).await.expect("transfers the leadership");
+    transfer_leadership(&client, other as u64 + 1).await;
     let late = ciphertext(&client, &create_key(&client, "late").await).await;
     assert_eq!((cluster.leader().await, destination.list("chybackup").len()), (other, 1));
     assert_eq!(drill(&cluster, &destination, destination.dir()).replay.keys, 3);

@@ -133,7 +133,7 @@ async fn read_only_data_dir_is_reported_at_startup() {
     // The remount fails while any process has a file open for writing. That includes a child process of another test
     // between fork and exec.
     wait_until("the disk to be read-only", || async { run_mount(&["-o", "remount,ro"], disk.path()) }).await;
-    let error = cluster.start_and_fail(0).await;
+    let error = cluster.start_and_wait_for_failure(0).await;
     assert!(error.contains("read-only file system") && error.contains("mount it read-write"), "{error}");
     assert!(run_mount(&["-o", "remount,rw"], disk.path()), "remounts");
     cluster.start(0).await;

@@ -87,6 +87,8 @@ async fn findings_reach_their_readers_and_the_sinks() {
     assert_eq!(own["rules"][0]["title"], "Random bytes requested");
     admin.must("KeyService.CreateKey", &json!({"parent": NAMESPACE, "keyId": "bait"})).await;
     admin.must("DetectionService.CreateCanary", &json!({"key": CANARY})).await;
+    // A response could revoke the workload between its two calls, and a revoked caller causes no finding.
+    admin.must(update, &json!({"unenforceRules": ["rules/canary-key"]})).await;
 
     let tenant = admin.enroll_operator("tenant").await;
     admin.grant("operators/tenant", "auditor", NAMESPACE).await;

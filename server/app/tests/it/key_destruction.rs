@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::cluster_membership::transfer_leadership;
 use crate::support::keys::{create_key, decrypt_request, disable_request, encrypt};
 use crate::support::{Cluster, clear_waiting_period, wait_until};
 use chancery_client::Client;
@@ -96,8 +97,7 @@ async fn new_leader_waits_for_removed_node_lease() {
         status.is_ok_and(|status| status.nodes.iter().all(|node| node.node != node_id(removed)))
     };
     wait_until("the node to leave the membership", is_removed).await;
-    let transfer = cluster::TransferLeaderRequest { node: node_id(successor), ..Default::default() };
-    client.cluster().transfer_leader(transfer).await.expect("transfer leadership");
+    transfer_leadership(&client, node_id(successor)).await;
 
     let service = nodes.channel(successor);
     let request =

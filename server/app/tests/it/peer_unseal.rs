@@ -12,6 +12,7 @@ use server::config::SealKind;
 use tonic::Status;
 use types::Reason;
 
+use crate::cluster_membership::transfer_leadership;
 use crate::support::{Cluster, wait_until};
 
 async fn set_peer_unseal(cluster: &Cluster, on: bool) {
@@ -164,8 +165,7 @@ async fn unseal_from_other_address_needs_single_use_approval() {
     cluster.wait_for_voters(&client, 3).await;
     set_peer_unseal(&cluster, true).await;
     if cluster.leader().await == moved {
-        let transfer = wire::TransferLeaderRequest { node: 1, ..Default::default() };
-        client.cluster().transfer_leader(transfer).await.expect("moves");
+        transfer_leadership(&client, 1).await;
     }
     cluster.stop(moved).await;
     for _ in 0..2 {

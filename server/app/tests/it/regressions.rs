@@ -94,7 +94,7 @@ async fn voter_with_lost_log_refuses_to_start() {
     let dir = cluster.dir(0);
     std::fs::remove_dir_all(dir.join("raft")).expect("removes");
     std::fs::remove_file(dir.join("raft.witness")).expect("removes");
-    let error = cluster.start_and_fail(0).await;
+    let error = cluster.start_and_wait_for_failure(0).await;
     assert!(error.contains("this voter has lost its Raft log"), "{error}");
 }
 
@@ -113,7 +113,7 @@ async fn learner_with_lost_log_refuses_to_start() {
     cluster.stop(learner).await;
     std::fs::remove_dir_all(dir.join("raft")).expect("removes");
     std::fs::remove_file(dir.join("raft.witness")).expect("removes");
-    let error = cluster.start_and_fail(learner).await;
+    let error = cluster.start_and_wait_for_failure(learner).await;
     assert!(error.contains("this learner has lost its Raft log"), "{error}");
     cluster.stop_all().await;
 }

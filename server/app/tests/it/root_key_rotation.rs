@@ -107,7 +107,7 @@ async fn rotation_replaces_root_key_and_deletes_old_one() {
     cluster.stop(0).await;
     let new_seal = std::fs::read(cluster.dir(0).join("seal.json")).expect("reads");
     std::fs::write(cluster.dir(0).join("seal.json"), old_seal).expect("writes");
-    let error = cluster.start_and_fail(0).await;
+    let error = cluster.start_and_wait_for_failure(0).await;
     assert!(error.contains("different storage key"), "{error}");
     std::fs::write(cluster.dir(0).join("seal.json"), new_seal).expect("writes");
     cluster.start(0).await;

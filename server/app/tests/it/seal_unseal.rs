@@ -132,7 +132,7 @@ async fn flipped_bit_in_any_file_is_reported_or_repaired() {
     for name in ["identity.key", "node.json"] {
         cluster.release(0).await;
         flip_bit(&dir.join(name), 60);
-        let error = cluster.start_and_fail(0).await;
+        let error = cluster.start_and_wait_for_failure(0).await;
         assert!(error.contains(&format!("damaged: its file `{name}`")), "{error}");
         flip_bit(&dir.join(name), 60);
     }

@@ -89,8 +89,12 @@ async fn subject_is_created_held_erased_and_created_again() {
     // An erasure takes effect at once, but has no receipt while the key is on the disks or the backup log lacks it.
     destination.disconnect();
     let without_retries = cluster.channel(leader);
-    let status = without_retries.unary(erase_request(false)).await.expect_err("is not protected");
-    assert!(status.message().contains("backup destination"), "{status}");
+    let erase = kms::EraseSubjectsRequest { request_id: chancery_client::api::request_id(), ..erase_request(false) };
+    wait_until("the erasure to reach every node and wait for the backup destination", || async {
+        let status = without_retries.unary(erase.clone()).await.expect_err("is not protected");
+        status.message().contains("backup destination")
+    })
+    .await;
     assert_eq!(decrypt(&second, ANN, &ann).await, Err(Reason::SubjectErased));
     assert_eq!(decrypt(&second, BOB, &bob).await, Ok(PLAINTEXT.to_vec()));
     let results = encrypt(&second, &[ANN, BOB]).await;

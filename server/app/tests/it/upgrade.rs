@@ -80,7 +80,7 @@ async fn next_version_starts_with_the_upgrade_and_ends_rollbacks() {
 
     nodes.stop(0).await;
     nodes.install_build(0, SupportedVersions::CURRENT);
-    let error = nodes.start_and_fail(0).await;
+    let error = nodes.start_and_wait_for_failure(0).await;
     assert!(error.contains(&format!("cluster version {NEXT}")) && error.contains("use a newer build"), "{error}");
     nodes.stop_all().await;
 }

@@ -35,12 +35,7 @@ async fn leadership_transfer_takes_one_term_and_fails_no_write() {
             0 => wire::TransferLeaderRequest { node: target as u64 + 1, ..Default::default() },
             _ => wire::TransferLeaderRequest { expected_leader: old_leader, ..Default::default() },
         };
-        // A transfer does not start unless its target answers a probe in time, which a busy machine can prevent.
-        let transfer = async || match node_client.cluster().transfer_leader(request).await {
-            Err(error) if error.to_string().contains("is unreachable and cannot become the leader") => None,
-            result => Some(result.expect("should transfer leadership").leader),
-        };
-        let new_leader = must(launcher::wait_for("the target to answer the leader", transfer).await);
+        let new_leader = transfer_leader(&node_client, request).await;
         assert_ne!(new_leader, old_leader);
         assert!(request.node == 0 || request.node == new_leader);
         // Repeating the request has no effect.
@@ -60,6 +55,16 @@ async fn leadership_transfer_takes_one_term_and_fails_no_write() {
     let output = cluster.cli(&cluster.root, &["cluster", "transfer-leader"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(String::from_utf8_lossy(&output.stdout).ends_with(" is the leader\n"));
+}
+
+/// Transfers leadership, and returns the new leader.
+async fn transfer_leader(client: &Client, request: wire::TransferLeaderRequest) -> u64 {
+    // A transfer does not start unless its target answers a probe in time, which a busy machine can prevent.
+    let transfer = async || match client.cluster().transfer_leader(request).await {
+        Err(error) if error.to_string().contains("is unreachable and cannot become the leader") => None,
+        result => Some(result.expect("should transfer leadership").leader),
+    };
+    must(launcher::wait_for("the target to answer the leader", transfer).await)
 }
 
 /// Rotates a key repeatedly. The last rotation starts after `stop` is set.
@@ -149,7 +154,7 @@ async fn drain_is_reversible_and_refuses_sole_voter() {
     assert_eq!((reason, text.contains("draining")), (Reason::PreconditionFailed, true), "{text}");
     client.cluster().drain_node(drain(true)).await.expect("should undo the drain");
     wait_until("the node to be ready again", async || cluster.nodes[leader].is_ready()).await;
-    client.cluster().transfer_leader(transfer_back).await.expect("node should be able to lead again");
+    assert_eq!(transfer_leader(&client, transfer_back).await, number, "node should be able to lead again");
 
     let single_node_cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let client = single_node_cluster.client().await;

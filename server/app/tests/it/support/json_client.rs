@@ -18,9 +18,19 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use tower::ServiceExt as _;
 use transport::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier};
-use types::{Cause, Reason, Refusal, SpkiHash};
+use types::action::ActionKind;
+use types::{Action, Cause, Reason, Refusal, SpkiHash};
 
 use super::{Cluster, WAIT_TIMEOUT, now};
+
+/// The reasons for which a healthy cluster can refuse a call on a busy machine.
+const TRANSIENT_REASONS: [Reason; 5] = [
+    Reason::NodeNotReady,
+    Reason::NoAuthority,
+    Reason::NoQuorum,
+    Reason::PropagationPending,
+    Reason::ProtectionPending,
+];
 
 /// Every RPC that clients can call, with its name in the form `Service.Method`.
 pub(crate) static PUBLIC_RPCS: LazyLock<Vec<(String, MethodDescriptor)>> = LazyLock::new(|| {
@@ -99,14 +109,13 @@ impl JsonClient {
         Ok(first.unwrap_or_default())
     }
 
-    /// Like [`Self::call`], but waits for a node that has just started, and panics if the call fails.
+    /// Like [`Self::call`], but panics if the call fails. It waits for a node that has just started, for an election,
+    /// and for a change to be propagated and protected.
     pub(crate) async fn must(&self, name: &str, request: &Value) -> Value {
-        let started = Instant::now();
+        let (started, request) = (Instant::now(), with_request_id(name, request));
         loop {
-            match self.call(name, request).await {
-                Err(Refusal { reason: Reason::NodeNotReady | Reason::NoAuthority, .. })
-                    if started.elapsed() < WAIT_TIMEOUT =>
-                {
+            match self.call(name, &request).await {
+                Err(refusal) if TRANSIENT_REASONS.contains(&refusal.reason) && started.elapsed() < WAIT_TIMEOUT => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
                 result => return result.map_err(|refusal| (name, refusal)).expect("the call should succeed"),
@@ -233,6 +242,18 @@ pub(crate) fn decode_bytes(value: &Value) -> Vec<u8> {
 /// Returns the RPC with the name `Service.Method`.
 pub(crate) fn find_rpc(name: &str) -> &'static MethodDescriptor {
     &PUBLIC_RPCS.iter().find(|(candidate, _)| candidate == name).ok_or(name).expect("the RPC should exist").1
+}
+
+/// Adds a request ID to a change that has none, so that a retry does not repeat it.
+fn with_request_id(name: &str, request: &Value) -> Value {
+    let mut request = request.clone();
+    if Action::ALL.iter().any(|action| action.as_str() == name && action.kind() == ActionKind::Mutate)
+        && find_rpc(name).input().get_field_by_name("request_id").is_some()
+        && let Some(fields) = request.as_object_mut()
+    {
+        fields.entry("requestId").or_insert_with(|| chancery_client::api::request_id().into());
+    }
+    request
 }
 
 fn refusal(status: &Status) -> Refusal {

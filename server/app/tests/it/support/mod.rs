@@ -364,13 +364,6 @@ impl Cluster {
         result.expect("should finish").expect_err("fails").to_string()
     }
 
-    /// Starts a node that is expected to fail, and returns its error message.
-    pub(crate) async fn start_and_fail(&mut self, index: usize) -> String {
-        self.nodes[index].start(None);
-        let (_, task) = self.nodes[index].running.take().expect("node should have been started");
-        task.await.expect("should finish").expect_err("fails").to_string()
-    }
-
     /// Returns whether a node's admin socket accepts connections.
     pub(crate) async fn is_listening(&self, index: usize) -> bool {
         unix_channel(&self.nodes[index].dir.join("admin.sock")).await.is_ok()

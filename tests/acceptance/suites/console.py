@@ -5,6 +5,7 @@ error, a CSP violation or a request to another origin.
 """
 
 import contextlib
+import functools
 import http.server
 import json
 import os
@@ -115,6 +116,13 @@ class ConsoleTest(unittest.TestCase):
         if credentials:
             tab.log_in(credentials)
         return tab
+
+    def new_sso_tab(self):
+        """Returns a tab of an admin who used single sign-on, and that admin's principal."""
+        tab = self.new_tab()
+        principal = log_in_as_sso_admin(cluster, tab)
+        self.addCleanup(cluster.cli, "role", "revoke", principal, "admin", "--cluster-wide")
+        return tab, principal
 
     def add_operator(self, name, namespace, *roles):
         name = shop.unique(name)
@@ -456,7 +464,7 @@ class Changes(ConsoleTest):
             self.assert_audited(f"operators/{user}", action, f"keys/{name}")
 
     def test_commands_of_the_forms_pass_a_dry_run(self):
-        tab, serial = self.new_tab(), shop.issue("spare")
+        (tab, _), serial = self.new_sso_tab(), shop.issue("spare")
         exception = {"Name": "a", "Check": "key-rotation", "Owner": "-", "Reason": HOSTILE, "Duration": "1d"}
         for path, fields in (
             ("keys/shop/cards/rotate", {}),
@@ -517,21 +525,21 @@ class Changes(ConsoleTest):
         finding, agent_socket = shop.add_incident(name)
         with self.assertRaises(CommandFailed):
             shop.encrypt(agent_socket, "sessions")
-        tab = self.new_tab("bob")
+        tab, admin = self.new_sso_tab()
         tab.click("Findings")
         tab.submit("Apply", {"Subject": name})
         tab.click(shop.findings(shop_id(name))[0]["title"])
         tab.click("Undo response")
         tab.submit("Undo response", {"Reason": "a migration"})
-        self.assert_shows(tab, f"Undid response {finding}.", "operators/bob")
+        self.assert_shows(tab, f"Undid response {finding}.", admin)
         wait_for("the workload's release", lambda: shop.encrypt(agent_socket, "sessions"))
         tab.submit("Resolve finding", {"Verdict": "benign", "Comment": "It encrypts with every key."})
         self.check_page(tab, "finding-resolved")
         resolved = cluster.json("security", "finding", "describe", finding)
-        self.assertEqual((resolved["verdict"], resolved["resolved_by"]), ("benign", "operators/bob"))
+        self.assertEqual((resolved["verdict"], resolved["resolved_by"]), ("benign", admin))
         self.assertEqual(resolved["response"]["state"], "undone")
-        self.assert_audited("operators/bob", "UndoResponse")
-        self.assert_audited("operators/bob", "ResolveFinding")
+        self.assert_audited(admin, "UndoResponse")
+        self.assert_audited(admin, "ResolveFinding")
 
     def test_enforced_rules_are_shown(self):
         tab = self.new_tab("bob")
@@ -784,7 +792,7 @@ class HostileText(ConsoleTest):
         self.assert_is_text(tab, None)
 
     def test_rules_findings_and_comments(self):
-        tab, rule = self.new_tab(), shop.unique("hostile")
+        (tab, _), rule = self.new_sso_tab(), shop.unique("hostile")
         cluster.cli("security", "rule", "set", cluster.write(f"{rule}.yml", HOSTILE_RULE))
         self.assert_is_text(tab, "rules", "Title ", "Description ")
         tab.open("findings")
@@ -1013,6 +1021,7 @@ class Resources(ConsoleTest):
             url, headers = f"{tab.origin}/scim/v2/corp/{collection}", {"Authorization": f"Bearer {token}"}
             self.assertEqual(tab.context.request.post(url, data=body, headers=headers).status, 201)
 
+        log_in_as_sso_admin(cluster, tab)
         tab.open("resources?ns=pay")
         pending = ["keys/pay/cards", "policies?ns=pay", "roles?ns=pay&q=team", "rules?q=random", *linked_paths(tab)]
         seen, removals = set(), []
@@ -1059,6 +1068,7 @@ class Resources(ConsoleTest):
             ("roles?ns=pay", ("key-user",), "Budget", "{items: 7, period: 1h}", "budget: {items: 9, period: 1d}"),
             ("policies?ns=pay", (), "Text", forbid, f"text: '{forbid.replace('Verify', 'Sign')}'"),
         )
+        log_in_as_sso_admin(self.cluster, self.tab)
         expected = self.manifest.read_text()
         for path, controls, label, value, declared in edits:
             self.follow(path, *controls, "Edit")
@@ -1066,9 +1076,23 @@ class Resources(ConsoleTest):
             expected = expected.replace(declared, re.sub(r"(: ['\[]?).*?(['\]]?)$", rf"\g<1>{value}\2", declared))
         self.assertEqual(self.cluster.json("apply", self.cluster.write("all.yaml", expected))["changes"], [])
 
-        self.follow("policies?ns=pay", "Edit")
-        # The session of a login link must not grant more through a policy than through a role.
-        self.assertEqual(self.tab.submit("Review changes", {"Text": forbid.replace("forbid", "permit")}).status, 422)
+    def test_login_link_cannot_weaken_security(self):
+        tab, forbid = self.tab, "forbid (principal, action, resource) when { false };"
+        for kind, query, fields in (
+            ("policies", "?name=namespaces/pay/policies/one", {"Text": forbid}),
+            ("security-settings", "", {"Deferred audit sync": "false"}),
+            ("login-roles", "?name=loginRoles/app", {"Allowed IP ranges": "10.0.0.0/8"}),
+            ("certificate-profiles", "?name=namespaces/pay/certificateProfiles/web", {"Subordinate CA": "true"}),
+        ):
+            with self.subTest(kind=kind):
+                tab.open(f"resources/{kind}/view{query}")
+                self.assert_shows(tab, "Not available from a login link")
+                self.assertNotRegex(" ".join(linked_paths(tab)), "/(edit|delete)")
+                tab.open(f"resources/{kind}/edit{query}")
+                tab.submit("Review changes", fields)
+                self.assertEqual(tab.submit("Save changes").status, 403)
+                self.assert_shows(tab, "use the CLI")
+        self.assertEqual(self.cluster.json("apply", self.manifest)["changes"], [])
 
     def test_concurrent_change_is_not_lost(self):
         tab = self.tab
@@ -1121,24 +1145,13 @@ class Resources(ConsoleTest):
 
 class SingleSignOn(ConsoleTest):
     def test_login_returns_to_the_requested_page(self):
-        keycloak = Keycloak(cluster)
-        keycloak.wait_until_ready()
-        realm, tab = keycloak.add_realm(shop.unique("corp")), self.new_tab(None)
-        tab.other_origins.add(keycloak.url)
-        (client,) = realm.admin("GET", f"/clients?clientId={LOGIN_CLIENT}")
-        redirect_uri = f"{tab.origin}/console/callback/{realm.name}"
-        realm.admin("PUT", f"/clients/{client['id']}", client | {"redirectUris": [redirect_uri]})
-        realm.add_user("alice")
-        create = ["auth", "identity-provider", "create", realm.name, "--url", realm.url, "--ca-file", keycloak.ca_file]
-        cluster.cli(*create, "--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username")
-        describe = lambda: cluster.json("auth", "identity-provider", "describe", realm.name)
-        wait_for("the provider's keys", lambda: describe()["status"] == "IDENTITY_PROVIDER_STATUS_READY")
-        principal, name = f"users/{realm.name}/alice", self.add_key("shared")
+        tab, name = self.new_tab(None), self.add_key("shared")
+        provider, principal = add_sso_user(cluster, tab)
         cluster.cli("role", "grant", principal, "key-admin", "--namespace", "default")
 
         tab.open(f"keys/default/{name}/rotate")
         self.check_page(tab, "login-sso")
-        tab.click(f"Log in with {realm.name}")
+        tab.click(f"Log in with {provider}")
         tab.submit("Sign In", {"Username or email": "alice", "Password": PASSWORD})
         self.assertEqual(tab.path, f"keys/default/{name}/rotate")
         tab.submit("Rotate key")
@@ -1223,6 +1236,39 @@ class Tenant(ConsoleTest):
             tab.open(path)
             self.assertIn(tab.submit(button).status, (403, 404))
         self.assertTrue(shop.cli("key", "describe", "cards")["enabled"])
+
+
+@functools.cache
+def shared_keycloak():
+    keycloak = Keycloak(cluster)
+    keycloak.wait_until_ready()
+    return keycloak
+
+
+def add_sso_user(cluster, tab):
+    """Adds an identity provider at which `tab` can log in as alice. Returns its name and her principal."""
+    keycloak = shared_keycloak()
+    realm = keycloak.add_realm(shop.unique("sso"))
+    tab.other_origins.add(keycloak.url)
+    (client,) = realm.admin("GET", f"/clients?clientId={LOGIN_CLIENT}")
+    redirect_uri = f"{tab.origin}/console/callback/{realm.name}"
+    realm.admin("PUT", f"/clients/{client['id']}", client | {"redirectUris": [redirect_uri]})
+    realm.add_user("alice")
+    create = ["auth", "identity-provider", "create", realm.name, "--url", realm.url, "--ca-file", keycloak.ca_file]
+    cluster.cli(*create, "--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username")
+    describe = lambda: cluster.json("auth", "identity-provider", "describe", realm.name)
+    wait_for("the provider's keys", lambda: describe()["status"] == "IDENTITY_PROVIDER_STATUS_READY")
+    return realm.name, f"users/{realm.name}/alice"
+
+
+def log_in_as_sso_admin(cluster, tab):
+    """Replaces the tab's session with one that does not have the limits of a login link. Returns its principal."""
+    provider, principal = add_sso_user(cluster, tab)
+    cluster.cli("role", "grant", principal, "admin", "--cluster-wide")
+    tab.click("Log out")
+    tab.click(f"Log in with {provider}")
+    tab.submit("Sign In", {"Username or email": "alice", "Password": PASSWORD})
+    return principal
 
 
 def command(tab, index=0):

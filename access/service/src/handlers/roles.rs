@@ -14,11 +14,11 @@ use kernel::request_fields;
 use kernel::wire::budget::parse_budget;
 use kernel::wire::filter::list_page;
 use kernel::wire::{page, principals, time};
-use policy::Settings;
+use policy::{Settings, login_link};
 use proto::cluster::v1 as wire;
 use state::{Command, Reply, RoleCommand, State};
 use types::limits::BINDING_TTL_MAX;
-use types::{Binding, FrontEnd, Millis, Principal, Reason, Refusal, ResourceKind, Role};
+use types::{Binding, Millis, Principal, Reason, Refusal, ResourceKind, Role};
 
 use crate::{AccessFeature, wire as cluster};
 
@@ -41,12 +41,6 @@ impl Mutation<AccessFeature> for wire::GrantRoleRequest {
             return Err(Refusal::invalid("`expire_time` is output only: set `ttl` instead"));
         }
         check_may_change(context, &binding)?;
-        if is_from_login_link(context.caller)
-            && (binding.scope.namespace().is_none() || binding.role == Role::PolicyAdmin)
-        {
-            let text = "the session of a login link cannot grant `policy-admin` or a cluster-wide role: use the CLI";
-            return Err(Refusal::new(Reason::PermissionDenied, text));
-        }
         let expires = parse_ttl(self)?.map(|ttl| effective_time(context.state).after(ttl));
         Ok(Command::Role(match (self.binding.as_ref().and_then(|binding| binding.budget), expires) {
             (Some(budget), _) => RoleCommand::GrantWithBudget { binding, expires, budget: parse_budget(&budget)? },
@@ -113,10 +107,6 @@ pub(super) fn check_may_manage_admin(
     holder: &Principal,
     is_break_glass: bool,
 ) -> Result<(), Refusal> {
-    if is_break_glass && is_from_login_link(context.caller) {
-        let text = "the session of a login link cannot create or change a break-glass admin: use the CLI";
-        return Err(Refusal::new(Reason::PermissionDenied, text));
-    }
     if is_break_glass {
         return context
             .state
@@ -129,11 +119,11 @@ pub(super) fn check_may_manage_admin(
     Err(Refusal::new(Reason::PermissionDenied, text))
 }
 
-fn is_from_login_link(caller: &Caller) -> bool {
-    caller.front_end == FrontEnd::Console && caller.authentication.is_token
-}
-
 fn check_may_change(context: &MutationContext<'_>, binding: &Binding) -> Result<(), Refusal> {
+    if context.caller.is_from_login_link() && !login_link::allows_binding(binding.role, &binding.scope) {
+        let text = "the session of a login link cannot grant or revoke `policy-admin` or a cluster-wide role";
+        return Err(Refusal::new(Reason::PermissionDenied, format!("{text}: {}", login_link::ADVICE)));
+    }
     if binding.role != Role::Admin {
         return Ok(());
     }

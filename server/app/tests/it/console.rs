@@ -83,6 +83,19 @@ async fn login_link_starts_one_audited_session_on_every_node() {
         let form = format!("{csrf}&principal=operators/root&{fields}");
         assert_eq!(status(&send(&cluster, follower, &grant, cookie, &form).await), expected, "{fields}");
     }
+    // No page offers these changes to the session, but a thief can post them.
+    for (path, fields) in [
+        ("resources/policies/delete", "name=namespaces/default/policies/guard"),
+        ("resources/detection-rules/delete", "name=rules/custom"),
+        ("resources/login-roles/delete", "name=loginRoles/app&confirm=app"),
+        ("resources/operators/revoke", "name=operators/root&confirm=root"),
+        ("resources/roles/revoke", "principal=operators/root&role=admin&scope=cluster"),
+        ("responses/1/undo", "reason=test"),
+    ] {
+        let page = send(&cluster, follower, &format!("POST {home}{path}"), cookie, &format!("{csrf}&{fields}")).await;
+        assert_eq!(status(&page), "403", "{path}");
+        assert!(page.contains("login link cannot") && page.contains("use the CLI"), "{path}");
+    }
     assert_eq!(status(&send(&cluster, follower, &logout, cookie, &csrf).await), "303");
     let ended = send(&cluster, leader, &overview, cookie, "").await;
     assert_eq!(between(&ended, "Location: ", '\r'), "/console/login");

@@ -84,6 +84,7 @@ pub(crate) async fn show(context: Context) -> Response {
         .sections(finding.incident.as_ref().and_then(incident))
         .sections(finding.chart.as_ref().map(activity))
         .section(Section::new("Evidence", vec![evidence(&context, &finding)]).description("A sample of events.").live())
+        .sections(context.access.session_notice(&[Action::ResolveFinding], "record a verdict or undo a response"))
         .sections(offers_form.then(|| resolve_section(&context, &finding, failure.as_ref())))
         .status_of(failure.as_ref())
         .render(&context)

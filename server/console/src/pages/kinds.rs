@@ -29,9 +29,6 @@ pub(super) struct Kind {
     pub(super) verbs: Vec<(&'static str, Action)>,
     /// The area that lists the kind, if it has a specialized list.
     pub(super) own_list: Option<Area>,
-    /// If set, the only settings that the session of a login link may change, separated by spaces. Such a session
-    /// cannot grant a cluster-wide role, so it must not decide who counts as the holder of one, or obtain a CA.
-    pub(super) link_settings: Option<&'static str>,
     extent: Extent,
 }
 
@@ -80,17 +77,13 @@ impl Kind {
     fn namespaced(self) -> Self {
         Self { extent: Extent::Namespace, ..self }
     }
-
-    fn link_settings(self, names: &'static str) -> Self {
-        Self { link_settings: Some(names), ..self }
-    }
 }
 
 fn kind(noun: &'static str, plural: &'static str, read: Action, about: &'static str) -> Kind {
     let path = format!("{}/{}", RESOURCES.path, plural.to_lowercase().replace(' ', "-"));
-    let (get, own_list, link_settings, verbs, extent) = (None, None, None, Vec::new(), Extent::Cluster);
+    let (get, own_list, verbs, extent) = (None, None, Vec::new(), Extent::Cluster);
     let (ids, columns, command) = (&["name"], "", "");
-    Kind { noun, plural, about, path, read, get, ids, columns, command, verbs, own_list, link_settings, extent }
+    Kind { noun, plural, about, path, read, get, ids, columns, command, verbs, own_list, extent }
 }
 
 fn keys_and_certificates() -> Vec<Kind> {
@@ -107,14 +100,9 @@ fn keys_and_certificates() -> Vec<Kind> {
             .listed_in(navigation::SUBJECTS)
             .command("privacy hold", &[("Delete", Action::DeleteHold)]),
         kind("issuer", "Certificate issuers", Action::ListCertificateIssuers, "The CAs for ordinary certificates.")
-            .listed_in(navigation::CERTIFICATE_ISSUERS)
-            .link_settings("crl_lifetime"),
+            .listed_in(navigation::CERTIFICATE_ISSUERS),
         kind("profile", "Certificate profiles", Action::ListCertificateProfiles, "What certificates may contain.")
             .listed_in(navigation::PROFILES)
-            .link_settings(
-                "dns_suffixes dns_patterns allow_wildcards ip_ranges key_types min_key_bits default_ttl max_ttl acme \
-                 vault_settings",
-            )
             .command("ca profile", &[("Delete", Action::DeleteCertificateProfile)]),
         kind("ACME key", "ACME keys", Action::ListAcmeKeys, "The keys with which ACME clients register.")
             .namespaced()
@@ -136,14 +124,12 @@ fn access() -> Vec<Kind> {
             .command("auth operator", &operator_verbs),
         kind("login role", "Login roles", Action::ListLoginRoles, "AppRole, Kubernetes and JWT logins for programs.")
             .columns("spiffe_id auth_path identity_provider token_ttl")
-            .link_settings("token_ttl token_max_ttl token_period allowed_ip_ranges")
             .command("auth login-role", &[("Delete", Action::DeleteLoginRole)]),
         kind("token", "Tokens", Action::ListAccessTokens, "Logins, tokens and secret IDs, without their secrets.")
             .columns("principal kind status create_time expire_time")
             .command("auth token", &[("Revoke", Action::RevokeAccessTokens)]),
         kind("group", "Groups", Action::ListGroups, "Sets of principals that hold roles together.")
             .columns("members description")
-            .link_settings("description")
             .command("auth group", &[("Delete", Action::DeleteGroup)]),
         kind("role", "Roles", Action::ListBindings, "Who holds which role, and where.")
             .listed_in(navigation::ROLES)
@@ -154,7 +140,6 @@ fn access() -> Vec<Kind> {
             .command("policy", &[("Delete", Action::ApplyPolicies)]),
         kind("identity provider", "Identity providers", Action::ListIdentityProviders, "Trusted issuers of JWTs.")
             .columns("status url client_id")
-            .link_settings("login_ttl")
             .command("auth identity-provider", &[("Delete", Action::DeleteIdentityProvider)]),
         kind("user", "Provisioned users", Action::ListUsers, "Users that an identity provider sends with SCIM.")
             .columns("principal display_name active"),
@@ -179,12 +164,10 @@ fn workloads() -> Vec<Kind> {
             .command("agent", &[("Evict", Action::DeleteAgent), ("Ban", Action::RevokeAgent)]),
         kind("attestor", "Attestors", Action::ListAttestors, "Rules by which agents enroll without a join token.")
             .columns("status agent_id allowed_namespaces")
-            .link_settings("")
             .command("agent attestor", &[("Delete", Action::DeleteAttestor)]),
         kind("federation", "Federations", Action::ListRelationships, "Other trust domains that workloads can trust.")
             .ids(&["trust_domain"])
             .columns("status endpoint_url update_time")
-            .link_settings("")
             .command("ca federation", &[("Delete", Action::DeleteRelationship)]),
         kind("authority", "Authorities", Action::ListAuthorities, "The CAs with which the nodes sign SVIDs.")
             .columns("node state expire_time"),
@@ -218,8 +201,7 @@ fn detection() -> Vec<Kind> {
 fn cluster() -> Vec<Kind> {
     vec![
         kind("namespace", "Namespaces", Action::ListNamespaces, "The tenants, with their limits.")
-            .columns("key_count entry_count dns_suffixes create_time")
-            .link_settings("max_keys max_entries max_versions max_subjects max_memory_mib limits min_rotation_period"),
+            .columns("key_count entry_count dns_suffixes create_time"),
         kind("mount", "Mounts", Action::ListMounts, "The paths of the Vault-compatible API.")
             .ids(&["path"])
             .columns("type namespace description")

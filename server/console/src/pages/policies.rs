@@ -42,6 +42,7 @@ pub(crate) async fn list(context: Context) -> Response {
         .actions(context.access.allows(Action::EvaluatePolicies, &namespace).then_some(explain))
         .filters(Form::filters(POLICIES.path, "Apply").field(switcher))
         .sections(sections)
+        .sections(context.access.session_notice(&[Action::ApplyPolicies], "change a policy"))
         .render(&context)
 }
 

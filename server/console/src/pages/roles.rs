@@ -59,6 +59,8 @@ pub(crate) async fn grant(context: Context) -> Response {
         }
     }
     let roles = Role::ALL.into_iter().filter(|role| is_cluster_wide || !matches!(role, Role::Admin | Role::Deployer));
+    let roles = roles
+        .filter(|role| is_cluster_wide || context.access.session_allows_binding(role.as_str(), &parent(&namespace)));
     let choices: Vec<_> = [("", "Select a role")].into_iter().chain(roles.map(|r| (r.as_str(), r.as_str()))).collect();
     let role = Field::select("role", "Role", context.param("role"), &choices);
     let principals = "operators/NAME, users/PROVIDER/NAME, groups/NAME, agents/NAME, or a workload's SPIFFE ID, such \
@@ -103,7 +105,8 @@ async fn submit(context: &Context, namespace: &str) -> Result<Binding, Failure> 
 fn table(context: &Context, bindings: &[Binding]) -> Part {
     let rows = bindings.iter().map(|binding| {
         let ids = [&binding.principal, &binding.role, &binding.scope].map(String::as_str);
-        let may_revoke = context.access.allows(Action::RevokeRole, binding.scope.split('/').nth(1).unwrap_or_default());
+        let may_revoke = context.access.allows(Action::RevokeRole, binding.scope.split('/').nth(1).unwrap_or_default())
+            && context.access.session_allows_binding(&binding.role, &binding.scope);
         [
             Cell::name(&binding.principal).link(principal_href(context, &binding.principal)),
             Cell::text(&binding.role).link(resources::href(Action::ListBindings, "view", &ids)),

@@ -583,7 +583,7 @@ async fn edit_saves_only_a_reviewed_change_to_the_current_settings() {
 }
 
 #[tokio::test]
-async fn edit_keeps_a_hidden_secret_and_limits_a_login_link() {
+async fn edit_keeps_a_hidden_secret() {
     use proto::access::v1::{IdentityProvider, ListIdentityProvidersResponse, SetIdentityProviderRequest};
     let (path, name) = ("/console/resources/identity-providers/edit", "name=identityProviders/corp");
     let provider = IdentityProvider {
@@ -595,39 +595,36 @@ async fn edit_keeps_a_hidden_secret_and_limits_a_login_link() {
         ..Default::default()
     };
     let list = ListIdentityProvidersResponse { identity_providers: vec![provider], ..Default::default() };
-    for (is_token, url) in [(false, "new"), (true, "old")] {
-        let admin = Browser::with_role("admin", "cluster");
-        admin.reply(Action::WhoAmI, &WhoAmIResponse { is_token, ..Default::default() });
-        admin.reply(Action::ListIdentityProviders, &list);
-        let details = admin.get(&format!("/console/resources/identity-providers/view?{name}")).await.html;
-        assert!(details.contains("Client ID") && !details.contains("hunter2"));
-        let mut page = admin.get(&format!("{path}?{name}")).await;
-        for _ in 0..2 {
-            assert!(!page.html.contains("hunter2"));
-            page =
-                admin.submit(path, &page, &format!("{name}&{}&set-url=new&set-login_ttl=2h", edit_state(&page))).await;
-        }
-        let sent = admin.request::<SetIdentityProviderRequest>(Action::SetIdentityProvider).identity_provider.unwrap();
-        assert_eq!([sent.url, sent.client_id, sent.public_client_secret, sent.etag], [url, "cli", "hunter2", "r7"]);
+    let admin = Browser::with_role("admin", "cluster");
+    admin.reply(Action::ListIdentityProviders, &list);
+    let details = admin.get(&format!("/console/resources/identity-providers/view?{name}")).await.html;
+    assert!(details.contains("Client ID") && !details.contains("hunter2"));
+    let mut page = admin.get(&format!("{path}?{name}")).await;
+    for _ in 0..2 {
+        assert!(!page.html.contains("hunter2"));
+        page = admin.submit(path, &page, &format!("{name}&{}&set-url=new&set-login_ttl=2h", edit_state(&page))).await;
     }
+    let sent = admin.request::<SetIdentityProviderRequest>(Action::SetIdentityProvider).identity_provider.unwrap();
+    assert_eq!([sent.url, sent.client_id, sent.public_client_secret, sent.etag], ["new", "cli", "hunter2", "r7"]);
 }
 
 #[tokio::test]
-async fn login_link_cannot_make_a_profile_sign_a_ca() {
+async fn login_link_is_offered_only_what_the_api_allows() {
     use proto::ca::v1::{ListCertificateProfilesResponse, PkiProfile};
-    let (path, name) = ("/console/resources/certificate-profiles/edit", "namespaces/pay/certificateProfiles/web");
+    let (path, name) = ("/console/resources/certificate-profiles/view", "namespaces/pay/certificateProfiles/web");
     let profile =
         PkiProfile { name: name.to_owned(), issuer: "certificateIssuers/corp".to_owned(), ..Default::default() };
     let list = ListCertificateProfilesResponse { profiles: vec![profile], ..Default::default() };
     for is_token in [false, true] {
         let admin = Browser::with_role("admin", "cluster");
-        admin.reply(Action::WhoAmI, &WhoAmIResponse { is_token, ..Default::default() });
+        let bindings = vec![Binding { role: "admin".to_owned(), scope: "cluster".to_owned(), ..Default::default() }];
+        admin.reply(Action::WhoAmI, &WhoAmIResponse { bindings, is_token, ..Default::default() });
         admin.reply(Action::ListCertificateProfiles, &list);
-        let form = admin.get(&format!("{path}?name={name}")).await;
-        let fields = format!("name={name}&{}&set-subordinate_ca=true&set-max_ttl=100d", edit_state(&form));
-        let review = admin.submit(path, &form, &fields).await.html;
-        assert!(review.contains("+ max_ttl: 100d"));
-        assert_eq!(review.contains("+ subordinate_ca"), !is_token);
+        let html = admin.get(&format!("{path}?name={name}")).await.html;
+        assert_eq!([html.contains("/edit?"), html.contains("/delete?")], [!is_token; 2]);
+        assert_eq!(html.contains(policy::login_link::ADVICE), is_token);
+        let html = admin.get("/console/roles/grant?ns=pay").await.html;
+        assert_eq!([html.contains("key-admin"), html.contains("policy-admin")], [true, !is_token]);
     }
 }
 

@@ -180,6 +180,11 @@ impl Caller {
         }
     }
 
+    /// Returns whether the limits of [`policy::login_link`] apply. No other front end accepts a link's token.
+    pub fn is_from_login_link(&self) -> bool {
+        self.front_end == FrontEnd::Console && self.authentication.is_token
+    }
+
     /// Checks that the cluster knows the time, unless the caller has an enrolled key or a credential with no expiry.
     pub(super) fn check_time_is_known(&self, state: &State) -> Result<(), Refusal> {
         let is_lasting = match self.principal {

@@ -7,7 +7,7 @@ use policy::roles::{
     ACME_ACCOUNT, ADMIN_SEPARATION, AGENT, ANY_AUTHENTICATED, BREAK_GLASS, CERTIFICATE_HOLDER, IDENTITY_PROVIDER,
     JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, SUSPENDED_APPROVER,
 };
-use policy::{Authorizer, Context, Decision, RecordedContext, Request};
+use policy::{Authorizer, Context, Decision, RecordedContext, Request, login_link};
 use state::State;
 use types::action::Oversight;
 use types::limits::{POLICY_REQUEST_WORK_MAX, POLICY_TEXT_BYTES_MAX};
@@ -221,7 +221,8 @@ fn check_all(
     }
     let usable =
         caller.check_time_is_known(state).and_then(|()| check_not_suspended(state, &caller.principal, first.action));
-    if let Err(refusal) = usable.and_then(|()| check_token_restrictions(caller, first.action)) {
+    let check_token = |access: &Access| check_token_restrictions(caller, access.action);
+    if let Err(refusal) = usable.and_then(|()| accesses.iter().try_for_each(check_token)) {
         return (Err(refusal), Detail::new());
     }
     let (now, source_ip) = (expiry_time(state), caller.source.map(|source| source.ip().to_canonical()));
@@ -365,8 +366,12 @@ fn audit_detail(request: &Request, decision: &Decision) -> Detail {
     }
 }
 
-/// Keeps a created access token from obtaining a credential that would outlive it.
+/// Keeps a created access token from obtaining a credential that would outlive it, and limits login links further.
 fn check_token_restrictions(caller: &Caller, action: Action) -> Result<(), Refusal> {
+    if caller.is_from_login_link() && !login_link::allows(action) {
+        let text = format!("the session of a login link cannot call {}: {}", action.name(), login_link::ADVICE);
+        return Err(Refusal::new(Reason::PermissionDenied, text));
+    }
     if caller.authentication.is_token
         && matches!(
             action,

@@ -19,7 +19,7 @@ const STEPS: [(&str, &str, &str, &str); 4] = [
 
 /// Returns the first steps, if the cluster is empty and the user is an admin.
 pub(super) async fn section(context: &Context) -> Option<Section> {
-    if context.is_refresh || !context.access.allows(Action::CreateNamespace, "") {
+    if context.is_refresh || !context.access.has_role_with(Action::CreateNamespace) {
         return None;
     }
     let filter = "key_count > 0 OR entry_count > 0".to_owned();

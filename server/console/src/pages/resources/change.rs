@@ -11,7 +11,7 @@ use super::{Target, display_name, fields, namespace_in, param_name, scope};
 use crate::pages::context::{Context, url};
 use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
-use crate::pages::view::{Field, Form, Part, Section, Tone};
+use crate::pages::view::{Field, Form, Part, Tone};
 use crate::public::not_found;
 
 /// The changes that lose keys or credentials for good. The user confirms them by typing the resource's name.
@@ -22,8 +22,6 @@ const IRREVERSIBLE: [Action; 5] = [
     Action::DeleteLoginRole,
     Action::DeleteIdentityProvider,
 ];
-const LINK_LIMIT: &str = "The session of a login link cannot change the settings that decide who is trusted, or save a \
-                          policy with `permit`. Use the CLI or single sign-on for that";
 
 /// Shows the settings, then the diff of the user's changes, and saves exactly the diff that it showed.
 pub(crate) async fn edit(context: Context) -> Response {
@@ -33,21 +31,12 @@ pub(crate) async fn edit(context: Context) -> Response {
         Err(failure) => return target.failed(&failure),
     };
     let Some(action) = item.update_action() else { return not_found() };
-    let (title, back, mut settings) = (target.title(), target.href("view"), item.settings());
+    let (title, back, settings) = (target.title(), target.href("view"), item.settings());
     // Unlike an etag, this exists for every kind, and survives a key's rotation.
     let version =
         digest(settings.iter().map(|setting| setting.text.as_str()).collect::<Value>().to_string().as_bytes());
     let page = Page::detail(target.kind.area(), &format!("Edit {title}"), &target.ids.join(" · "));
-    let mut parts = Vec::new();
-    if context.session.who.is_token && (target.kind.link_settings.is_some() || action == Action::ApplyPolicies) {
-        let allowed = target.kind.link_settings;
-        settings.retain(|setting| allowed.is_none_or(|names| names.split(' ').any(|name| name == setting.name)));
-        parts.push(Part::warnings("This session is limited", &[LINK_LIMIT.to_owned()]));
-    }
-    if settings.is_empty() {
-        return page.section(Section::dialog(parts)).render(&context);
-    }
-    parts.extend(owner_notice(&item));
+    let mut parts: Vec<Part> = owner_notice(&item).into_iter().collect();
 
     let is_current = context.is_post && context.param("version") == version;
     let (mut failure, mut reviewed) = (None, String::new());
@@ -153,11 +142,6 @@ fn update(
     settings: &[Setting],
     action: Action,
 ) -> Result<Option<(Step, Change)>, Failure> {
-    // A `permit` can give all that `policy-admin` does, which such a session may not grant.
-    let may_permit = action == Action::ApplyPolicies && input(context, "text").is_some_and(|it| it.contains("permit"));
-    if may_permit && context.session.who.is_token {
-        return Err(Failure::invalid(action, "this session cannot save a policy with the word permit"));
-    }
     let is_shown = |name: &str| settings.iter().any(|setting| setting.name == name);
     let result = item.update(|name| input(context, name).filter(|_| is_shown(name)).map(str::to_owned));
     result.map_err(|problem| Failure::invalid(action, problem))

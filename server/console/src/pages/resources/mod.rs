@@ -76,8 +76,13 @@ pub(crate) async fn show(context: Context) -> Response {
         Ok(item) => item,
         Err(failure) => return target.failed(&failure),
     };
-    let (kind, allows) = (target.kind, |action: Action| context.access.allows(action, namespace_in(&target.ids)));
-    let verbs = kind.verbs.iter().filter(|(_, action)| allows(*action) && applies(*action, &item));
+    let (kind, access) = (target.kind, &context.access);
+    let is_changeable =
+        kind.read != Action::ListBindings || access.session_allows_binding(item.text("role"), item.text("scope"));
+    let allows = |action: Action| is_changeable && access.allows(action, namespace_in(&target.ids));
+    let verbs = kind.verbs.iter().filter(|(_, action)| applies(*action, &item));
+    let changes: Vec<Action> = verbs.clone().map(|(_, action)| *action).chain(item.update_action()).collect();
+    let verbs = verbs.filter(|(_, action)| allows(*action));
     let may_edit = item.update_action().is_some_and(allows);
     let principal = item.text(if kind.read == Action::ListOperators { "name" } else { "spiffe_id" });
     let has_tokens = matches!(kind.read, Action::ListOperators | Action::ListLoginRoles);
@@ -89,6 +94,7 @@ pub(crate) async fn show(context: Context) -> Response {
         .actions(verbs.map(|&(label, _)| Link::new(label, target.href(&label.to_lowercase()))))
         .actions(may_edit.then(|| Link::new("Edit", target.href("edit")).primary()))
         .section(Section::new("Details", fields::details(&item)))
+        .sections(access.session_notice(&changes, "change this resource"))
         .render(&context)
 }
 

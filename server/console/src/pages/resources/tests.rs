@@ -41,7 +41,7 @@ fn table_names_only_fields_that_the_api_has() {
     for kind in kinds::all().filter(|kind| !kind.ids.is_empty()) {
         let response = descriptors::method(kind.read.as_str()).unwrap().output();
         let item = response.fields().filter(|field| field.is_list()).find_map(|it| it.kind().as_message().cloned());
-        let names = kind.ids.iter().copied().chain(kind.link_settings.unwrap_or_default().split_whitespace());
+        let names = kind.ids.iter().copied();
         for name in names.chain(kind.columns.split_whitespace()).filter(|name| *name != "status") {
             assert!(item.as_ref().unwrap().get_field_by_name(name).is_some(), "{}: {name}", kind.plural);
         }

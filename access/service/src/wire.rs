@@ -232,8 +232,7 @@ mod tests {
                 principal: principal.into(),
                 role: "key-user".into(),
                 scope: scope.into(),
-                expire_time: None,
-                budget: None,
+                ..Default::default()
             };
             assert_eq!(binding(&State::new(), &parse_binding(Some(&given)).expect("parses")), given);
         }
@@ -252,8 +251,7 @@ mod tests {
                 principal: principal.into(),
                 role: role.into(),
                 scope: scope.into(),
-                expire_time: None,
-                budget: None,
+                ..Default::default()
             };
             assert_eq!(parse_binding(Some(&given)).map_err(|r| r.reason), Err(Reason::InvalidArgument));
         }

@@ -78,7 +78,7 @@ impl RoleArgs {
 
     fn to_binding(&self, scope: &Scope) -> Binding {
         let (principal, role) = (self.principal.to_string(), self.role.to_string());
-        Binding { principal, role, scope: scope.to_string(), expire_time: None, budget: None }
+        Binding { principal, role, scope: scope.to_string(), ..Default::default() }
     }
 }
 

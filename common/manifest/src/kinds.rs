@@ -306,6 +306,8 @@ fn table() -> Option<Vec<Kind>> {
             status: binding_status,
             to_request: |values, old| {
                 if !values.contains_key("role") {
+                    // A concurrent change to the binding must not prevent its revocation.
+                    values.shift_remove("etag");
                     values.extend(["principal", "role", "scope"].map(|name| (name.into(), text(old, name).into())));
                 } else if old.contains_key("budget") {
                     // An absent budget would stay as it is.

@@ -67,6 +67,29 @@ fn every_change_has_a_manifest_or_a_reason() {
     assert!(stale.is_empty(), "remove {stale:?} from no-manifest.txt");
 }
 
+/// Without an etag, an update through the RPC that also creates could bring back a resource that was just deleted.
+#[test]
+fn every_upsert_of_a_deletable_kind_has_an_etag() {
+    let upserts = crate::kinds::KINDS.iter().filter(|kind| kind.update.action == kind.create.action);
+    for kind in upserts.filter(|kind| kind.delete.is_some()) {
+        let is_in_body = kind.update.body(&kind.message).is_some() && kind.message.get_field_by_name("etag").is_some();
+        assert!(is_in_body || kind.update.has_field("etag"), "{}", kind.name);
+    }
+}
+
+#[test]
+fn budget_edit_sends_the_etag_of_the_binding() {
+    let mut old = binding("operators/app", "key-user");
+    old["etag"] = "r7".into();
+    let responses = Responses(json!({"ListBindings": {"bindings": [old]}}));
+    let read = crate::Item::read(&responses, Action::ListBindings, json!({}));
+    let (items, _) = read.now_or_never().expect("no read waits").expect("reads");
+    let edit = items[0].update(|_| Some("items: 5\nperiod: 1h".to_owned()));
+    let (step, _) = edit.expect("is valid").expect("changes the budget");
+    let request = cluster::GrantRoleRequest::decode(step.request.as_slice()).expect("decodes");
+    assert_eq!(request.binding.expect("is set").etag, "r7");
+}
+
 #[test]
 fn errors_name_the_line_and_the_fix() {
     let cluster = Responses(json!({

@@ -99,8 +99,7 @@ impl Cluster {
             principal: svid.spiffe_id,
             role: "key-user".into(),
             scope: NAMESPACE.into(),
-            expire_time: None,
-            budget: None,
+            ..Default::default()
         });
         self.client.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await?;
         let identity = Identity::from_chain(key.to_pkcs8().expose(), svid.chain)?;

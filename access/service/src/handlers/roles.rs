@@ -42,11 +42,12 @@ impl Mutation<AccessFeature> for wire::GrantRoleRequest {
         }
         check_may_change(context, &binding)?;
         let expires = parse_ttl(self)?.map(|ttl| effective_time(context.state).after(ttl));
-        Ok(Command::Role(match (self.binding.as_ref().and_then(|binding| binding.budget), expires) {
+        let command = match (self.binding.as_ref().and_then(|binding| binding.budget), expires) {
             (Some(budget), _) => RoleCommand::GrantWithBudget { binding, expires, budget: parse_budget(&budget)? },
             (None, None) => RoleCommand::Grant(binding),
             (None, Some(expires)) => RoleCommand::GrantUntil(binding, expires),
-        }))
+        };
+        context.require_etag(etag_of(self.binding.as_ref()), Command::Role(command))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Binding, Refusal> {
@@ -69,7 +70,7 @@ impl Mutation<AccessFeature> for wire::RevokeRoleRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let binding = canonical_binding(context.state, self.binding.as_ref())?;
         check_may_change(context, &binding)?;
-        Ok(Command::Role(RoleCommand::Revoke(binding)))
+        context.require_etag(etag_of(self.binding.as_ref()), Command::Role(RoleCommand::Revoke(binding)))
     }
 }
 
@@ -143,6 +144,10 @@ fn role_of(binding: Option<&wire::Binding>) -> Option<Role> {
     Role::parse(&binding?.role)
 }
 
+fn etag_of(binding: Option<&wire::Binding>) -> &str {
+    binding.map_or("", |binding| binding.etag.as_str())
+}
+
 fn parse_ttl(request: &wire::GrantRoleRequest) -> Result<Option<Millis>, Refusal> {
     let ttl = request.ttl.as_ref().map(|ttl| time::parse_duration("ttl", ttl)).transpose()?;
     if ttl.is_some_and(|ttl| ttl < Millis::from_secs(1) || ttl > BINDING_TTL_MAX) {
@@ -161,7 +166,7 @@ fn page_token(binding: &Binding) -> String {
 fn parse_page_token(text: &str) -> Option<Binding> {
     let mut parts = text.splitn(3, ' ').map(str::to_owned);
     let (role, scope, principal) = (parts.next()?, parts.next()?, parts.next()?);
-    cluster::parse_binding(Some(&wire::Binding { principal, role, scope, expire_time: None, budget: None })).ok()
+    cluster::parse_binding(Some(&wire::Binding { principal, role, scope, ..Default::default() })).ok()
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ pub(crate) fn role_scope(role: Role, cluster_wide: bool, context: &Context) -> R
 
 pub(crate) fn binding(principal: String, role: Role, scope: Option<NamespaceName>) -> Binding {
     let scope = scope.map_or_else(|| "cluster".to_owned(), |ns| format!("namespaces/{ns}"));
-    Binding { principal, role: role.to_string(), scope, expire_time: None, budget: None }
+    Binding { principal, role: role.to_string(), scope, ..Default::default() }
 }
 
 pub(crate) fn parse_role(text: &str) -> Result<Role, String> {

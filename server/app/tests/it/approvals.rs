@@ -26,13 +26,8 @@ pub(crate) async fn enroll_admin(cluster: &Cluster, root: &Client, name: &str) -
         wire::EnrollOperatorRequest { operator_id: name.into(), spki: signer.spki_der(), ..Default::default() };
     let principal = root.operators().enroll(enroll).await.expect("enrolls").name;
     let identity = Identity::self_signed(&signer, &principal, now()).expect("build client identity");
-    let binding = Some(wire::Binding {
-        principal,
-        role: "admin".into(),
-        scope: "cluster".into(),
-        expire_time: None,
-        budget: None,
-    });
+    let binding =
+        Some(wire::Binding { principal, role: "admin".into(), scope: "cluster".into(), ..Default::default() });
     let grant = wire::GrantRoleRequest { binding, ..Default::default() };
     root.operators().grant_role(grant).await.expect("grants");
     (cluster.client_as(identity).await, signer)

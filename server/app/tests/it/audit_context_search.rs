@@ -101,7 +101,7 @@ async fn context_search_requires_encrypt_permission() {
         assert_eq!(error.reason(), Some(Reason::PermissionDenied));
     }
     let (principal, role, scope) = ("operators/eve".to_owned(), "key-encrypter".to_owned(), PARENT.to_owned());
-    let binding = Some(wire::Binding { principal, role, scope, expire_time: None, budget: None });
+    let binding = Some(wire::Binding { principal, role, scope, ..Default::default() });
     client.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await.expect("grants");
     assert_eq!(actions_with_context(&auditor, &acme).await.expect("searches"), ["CryptoService.Encrypt"]);
     cluster.stop_all().await;

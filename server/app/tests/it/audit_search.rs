@@ -195,8 +195,7 @@ async fn grant_encrypter(admin: &Client, scope: &str) {
         principal: "operators/eve".into(),
         role: "key-encrypter".into(),
         scope: scope.into(),
-        expire_time: None,
-        budget: None,
+        ..Default::default()
     });
     admin.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await.expect("grants");
 }

@@ -335,7 +335,7 @@ async fn no_spelling_or_unreadable_claim_avoids_a_forbid() {
     let audience = api.identity_providers().await.audience;
     for (name, expected) in [("Adam", Ok(())), ("Eve", Err(Reason::PermissionDenied))] {
         let (principal, role, scope) = (format!("users/corp/{name}@corp.example"), "admin".into(), "cluster".into());
-        let binding = Some(cluster::Binding { principal, role, scope, expire_time: None, budget: None });
+        let binding = Some(cluster::Binding { principal, role, scope, ..Default::default() });
         api.0.unary(cluster::GrantRoleRequest { binding, ..Default::default() }).await.expect("grants");
         let mut claims = corp.claims("1", &audience);
         (claims["email"], claims["email_verified"]) = (json!(format!("{name}@CORP.example")), json!(true));

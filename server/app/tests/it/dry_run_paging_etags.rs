@@ -30,8 +30,7 @@ async fn dry_run_validates_without_side_effects() {
         principal: "operators/root".into(),
         role: "key-user".into(),
         scope: PARENT.into(),
-        expire_time: None,
-        budget: None,
+        ..Default::default()
     });
     let grant = cluster::GrantRoleRequest { binding, validate_only: true, ..Default::default() };
     roles.grant_role(grant).await.expect("dry run of role grant");

@@ -225,8 +225,7 @@ pub(crate) async fn enroll_operator(cluster: &Cluster, name: &str, role: Option<
     client.operators().enroll(enroll).await.expect("enrolls");
     if let Some((role, scope)) = role {
         let principal = format!("operators/{name}");
-        let binding =
-            Some(wire::Binding { principal, role: role.into(), scope: scope.into(), expire_time: None, budget: None });
+        let binding = Some(wire::Binding { principal, role: role.into(), scope: scope.into(), ..Default::default() });
         let grant = wire::GrantRoleRequest { binding, ..Default::default() };
         client.operators().grant_role(grant).await.expect("grants");
     }

@@ -134,8 +134,7 @@ async fn agent_receives_only_entries_of_allowed_namespaces() {
         principal: "agents/edge".to_owned(),
         role: "deliverer".to_owned(),
         scope: "namespaces/pay".to_owned(),
-        expire_time: None,
-        budget: None,
+        ..Default::default()
     };
     let revoke = cluster::RevokeRoleRequest { binding: Some(binding), ..Default::default() };
     client.operators().revoke_role(revoke).await.expect("revoke_role should succeed");

@@ -167,8 +167,7 @@ async fn repeated_conflicts_abort_with_retry_delay() {
             principal: format!("spiffe://test.chancery/ns/default/w{n}"),
             role: "key-user".into(),
             scope: "cluster".into(),
-            expire_time: None,
-            budget: None,
+            ..Default::default()
         };
         tokio::spawn(async move {
             while tokio::time::Instant::now() < deadline {

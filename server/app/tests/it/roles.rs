@@ -16,13 +16,7 @@ const DENIED: Option<Reason> = Some(Reason::PermissionDenied);
 /// Parses `PRINCIPAL ROLE SCOPE`.
 fn binding(text: &str) -> Option<wire::Binding> {
     let mut words = text.split(' ').map(str::to_owned);
-    Some(wire::Binding {
-        principal: words.next()?,
-        role: words.next()?,
-        scope: words.next()?,
-        expire_time: None,
-        budget: None,
-    })
+    Some(wire::Binding { principal: words.next()?, role: words.next()?, scope: words.next()?, ..Default::default() })
 }
 
 async fn grant(client: &Client, text: &str, ttl_seconds: Option<i64>) -> Result<wire::Binding, Error> {
@@ -85,6 +79,8 @@ async fn tenant_administers_only_its_namespace() {
     wait_until("the role to expire", || async { !encrypt("cards").await }).await;
     assert_eq!(list(PARENT).await.ok(), Some(1));
 
+    check_edit_cannot_undo_revocation(&tenant).await;
+
     // Policies.
     let text = "forbid (principal, action == Action::\"Decrypt\", resource);\n";
     assert_eq!(reason(apply(&tenant, "cluster", "no-decrypt", text).await), DENIED);
@@ -105,6 +101,24 @@ async fn tenant_administers_only_its_namespace() {
     assert_eq!(reason(tenant.policies().apply(delete("r1".to_owned())).await), Some(Reason::PreconditionFailed));
     assert!(tenant.policies().apply(delete(listed.etag.clone())).await.expect("deletes").revision > revision);
     cluster.stop_all().await;
+}
+
+async fn check_edit_cannot_undo_revocation(client: &Client) {
+    let edit = async |old: &wire::Binding, items| {
+        let period = Some(prost_types::Duration { seconds: 3_600, nanos: 0 });
+        let binding = Some(wire::Binding { budget: Some(kms::Budget { items, period }), ..old.clone() });
+        client.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await
+    };
+    let revoke = async |old: &wire::Binding| {
+        let binding = Some(wire::Binding { budget: None, ..old.clone() });
+        client.operators().revoke_role(wire::RevokeRoleRequest { binding, ..Default::default() }).await
+    };
+    let granted = grant(client, "operators/app key-user namespaces/default", None).await.expect("grants");
+    let edited = edit(&granted, 100).await.expect("the etag is current");
+    assert_eq!(reason(edit(&granted, 200).await), Some(Reason::PreconditionFailed));
+    assert_eq!(reason(revoke(&granted).await), Some(Reason::PreconditionFailed));
+    revoke(&edited).await.expect("the etag is current");
+    assert_eq!(reason(edit(&edited, 200).await), Some(Reason::PreconditionFailed));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

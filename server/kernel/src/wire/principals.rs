@@ -41,6 +41,7 @@ pub fn binding(state: &State, binding: &Binding) -> wire::Binding {
         scope: binding.scope.to_string(),
         expire_time: grant.and_then(|row| row.expires).and_then(timestamp),
         budget: grant.and_then(|row| row.budget).map(budget),
+        etag: grant.map(|row| etag(state, row.revision)).unwrap_or_default(),
     }
 }
 

@@ -48,8 +48,7 @@ impl Admin {
         clients.all.operators().enroll(request).await?;
         for role in ["key-admin", "key-user"] {
             let (principal, role) = (principal.clone(), role.into());
-            let binding =
-                wire::Binding { principal, role, scope: "namespaces/default".into(), expire_time: None, budget: None };
+            let binding = wire::Binding { principal, role, scope: "namespaces/default".into(), ..Default::default() };
             let request = wire::GrantRoleRequest { binding: Some(binding), ..Default::default() };
             clients.all.operators().grant_role(request).await?;
         }

@@ -101,8 +101,7 @@ async fn tokens_are_invalidated_when_creator_loses_role() {
         principal: eve.name().into(),
         role: "admin".into(),
         scope: "cluster".into(),
-        expire_time: None,
-        budget: None,
+        ..Default::default()
     };
     let request = wire::RevokeRoleRequest { binding: Some(binding), ..Default::default() };
     client.operators().revoke_role(request).await.expect("should revoke the role");

@@ -103,8 +103,7 @@ async fn invalid_entries_and_spiffe_ids_are_rejected() {
             principal: principal.into(),
             role: "key-user".into(),
             scope: "cluster".into(),
-            expire_time: None,
-            budget: None,
+            ..Default::default()
         };
         let grant = cluster::GrantRoleRequest { binding: Some(binding), ..Default::default() };
         errors.add(&format!("`{principal}`"), client.operators().grant_role(grant).await);

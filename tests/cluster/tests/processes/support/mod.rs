@@ -149,8 +149,7 @@ impl Cluster {
             principal: operator.name().into(),
             role: role.into(),
             scope: scope.into(),
-            expire_time: None,
-            budget: None,
+            ..Default::default()
         };
         let request = wire::GrantRoleRequest { binding: Some(binding), ..Default::default() };
         self.client().await.operators().grant_role(request).await.expect("grants");

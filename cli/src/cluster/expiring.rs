@@ -34,12 +34,16 @@ pub(super) async fn run(args: ExpiringArgs, context: &Context) -> Result<(), Fai
     let request = GetExpiriesRequest { parent: context.explicit_parent(), end_time: Some(to_wire_time(end)) };
     let hint = "ask for the role `viewer`; if you have it only in a namespace, pass --namespace NAME";
     let list = client.cluster().expiries(request).await.hint_for(Reason::PermissionDenied, hint)?;
-    let text = format!("expiring before {}:\n{}", format_minute(end), Table::of(COLUMNS, &list.expiries).text());
+    let text = format!(
+        "items that you may list and that expire before {}:\n{}",
+        format_minute(end),
+        Table::of(COLUMNS, &list.expiries).text()
+    );
     context.print_message_as(&list, &text)?;
     if !list.incomplete_kinds.is_empty() {
         note(&format!(
             "warning: the list may lack items of the kinds {}: there are too many (narrow it with --within or \
-             --namespace), you may not list them, or a node did not respond",
+             --namespace), access could not be checked, or a node did not respond",
             printable(&list.incomplete_kinds.join(", "))
         ));
     }

@@ -4,7 +4,7 @@
 //! An item stays in the list after it has expired, until it is renewed, replaced or deleted. One that normally renews
 //! itself is listed only once that is overdue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ca::federation::parse_bundle;
 use ca::keys::last_expiry;
@@ -270,12 +270,20 @@ impl State {
     }
 
     /// Returns the resources of `scope`, or of the cluster, that expire or are destroyed before `end`. That is often
-    /// intended, so [`Self::expiries`] does not warn about them. It takes the first `max` from each index, but may read
-    /// a whole index, so call it on a blocking thread.
+    /// intended, so [`Self::expiries`] does not warn about them. It takes the first `max` from each index that are
+    /// not `hidden`. It may read a whole index, so call it on a blocking thread.
     #[must_use]
-    pub fn resource_expiries(&self, scope: Option<&NamespaceName>, now: Time, end: Time, max: usize) -> Vec<Expiry> {
+    pub fn resource_expiries(
+        &self,
+        scope: Option<&NamespaceName>,
+        now: Time,
+        end: Time,
+        max: usize,
+        hidden: &BTreeSet<(Option<NamespaceName>, ExpiryKind)>,
+    ) -> Vec<Expiry> {
         let item = |kind, namespace: Option<&NamespaceName>, at: Time, name: std::fmt::Arguments<'_>| {
-            let is_wanted = at < end && (scope.is_none() || scope == namespace);
+            let is_wanted =
+                at < end && (scope.is_none() || scope == namespace) && !hidden.contains(&(namespace.cloned(), kind));
             is_wanted.then(|| Expiry { namespace: namespace.cloned(), ..Expiry::new(kind, name.to_string(), at) })
         };
         let indexes = self.indexes();

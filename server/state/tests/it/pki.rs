@@ -200,7 +200,9 @@ fn older_certificates_do_not_renew_a_newer_one() {
     let mut cluster = cluster();
     let expiring = |state: &State| -> Vec<Serial> {
         let serials = Vec::from_iter(state.unrenewed_certificates(day(0), Millis::from_days(30)).map(|row| row.0));
-        assert_eq!(state.resource_expiries(Some(&ns("pay")), day(0), day(30), 10).len(), serials.len());
+        assert_eq!(state.resource_expiries(Some(&ns("pay")), day(0), day(30), 10, &[].into()).len(), serials.len());
+        let hidden = [(Some(ns("pay")), state::ExpiryKind::Certificate)].into();
+        assert!(state.resource_expiries(Some(&ns("pay")), day(0), day(30), 10, &hidden).is_empty());
         serials
     };
     for number in 100..150 {

@@ -141,6 +141,14 @@ async fn check_expiring(cluster: &Cluster) {
     for line in ["cluster expiring", "key usage orders", "audit search --namespace default"] {
         assert_eq!(run(&viewer, line).status.code(), Some(4), "{line}");
     }
+
+    // This role cannot list bindings, so the response must not show that one expires.
+    let outsider = cluster.enroll("entry-admin", None).await;
+    parse_json(&run(&cluster.root, "role grant operators/entry-admin entry-admin"));
+    let list = || cluster.cli(&outsider, &["cluster", "expiring", "--namespace", "default", "-o", "json"]);
+    wait_until("the role", async || list().status.success()).await;
+    let response = parse_json(&list()).to_string();
+    assert!(!response.contains("role_binding"), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

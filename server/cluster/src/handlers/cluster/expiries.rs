@@ -15,7 +15,7 @@ use kernel::wire::time;
 use proto::cluster::v1 as wire;
 use state::{Expiry, ExpiryKind};
 use types::limits::CREDENTIAL_EXPIRY_WARNING;
-use types::{Refusal, ResourceKind, Time};
+use types::{NamespaceName, Reason, Refusal, ResourceKind, Time};
 
 use crate::ClusterFeature;
 use crate::health::{self, NodeProbe};
@@ -43,10 +43,10 @@ impl Query<ClusterFeature> for wire::GetExpiriesRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GetExpiriesResponse, Detail), Refusal> {
-        let (state, now) = (context.state.clone(), context.unsealed.now());
+        let (state, now) = (&context.state, context.unsealed.now());
         let end = self.end_time.map_or(Ok(now.after(CREDENTIAL_EXPIRY_WARNING)), |end| time::time("end_time", &end))?;
         let scope = context.target.containing_namespace().cloned();
-        let (mut items, mut incomplete) = (Vec::new(), BTreeSet::new());
+        let (mut credentials, mut incomplete) = (Vec::<Expiry>::new(), BTreeSet::new());
         if let Some(name) = &scope {
             state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         } else {
@@ -54,36 +54,27 @@ impl Query<ClusterFeature> for wire::GetExpiriesRequest {
             if probes.iter().any(|probe| probe.hello.is_none()) {
                 incomplete.insert(ExpiryKind::SuppliedCertificate);
             }
-            items.extend(credential_expiries(context, &probes).await?.into_iter().filter(|item| item.at < end));
+            credentials.extend(credential_expiries(context, &probes).await?.into_iter().filter(|item| item.at < end));
         }
-        let turn = context.unsealed.local::<Scans>().0.acquire(context.tenant()).await?;
-        let resources = move || {
-            let _turn = turn;
-            state.resource_expiries(scope.as_ref(), now, end, ITEMS_PER_KIND_MAX + 1)
+        // Hidden items must not count toward the limit, which would reveal them. So scan again until there are none.
+        let mut hidden = BTreeSet::new();
+        let items = loop {
+            let turn = context.unsealed.local::<Scans>().0.acquire(context.tenant()).await?;
+            let (state, scope, skipped) = (state.clone(), scope.clone(), hidden.clone());
+            let resources = move || {
+                let _turn = turn;
+                state.resource_expiries(scope.as_ref(), now, end, ITEMS_PER_KIND_MAX + 1, &skipped)
+            };
+            let mut items = tokio::task::spawn_blocking(resources).await.map_err(log_internal)?;
+            credentials.retain(|item| !hidden.contains(&(item.namespace.clone(), item.kind)));
+            items.extend_from_slice(&credentials);
+            let denied = denied_lists(context, &items, &mut incomplete).await?;
+            if denied.is_empty() {
+                break items;
+            }
+            hidden.extend(denied);
         };
-        items.extend(tokio::task::spawn_blocking(resources).await.map_err(log_internal)?);
-        items.sort();
-
-        // A tenant's policies can be slow to compile and to evaluate, and this thread serves other tenants too.
-        let lists: BTreeSet<_> = items.iter().map(|item| (item.namespace.as_ref(), item.kind)).collect();
-        let mut may_list = BTreeSet::new();
-        for (namespace, kind) in lists {
-            tokio::task::yield_now().await;
-            context.unsealed.policies.compile(&context.state, namespace).await;
-            let target = namespace.cloned().map_or(Target::Cluster, Target::Namespace);
-            if authorize(context.unsealed, &context.state, context.caller, kind.list_action(), &target).is_ok() {
-                may_list.insert((namespace, kind));
-            }
-        }
-        let mut shown = Vec::new();
-        for (position, item) in items.chunk_by(|a, b| a.kind == b.kind).flat_map(|kind| kind.iter().enumerate()) {
-            if position < ITEMS_PER_KIND_MAX && may_list.contains(&(item.namespace.as_ref(), item.kind)) {
-                shown.push(item);
-            } else {
-                incomplete.insert(item.kind);
-            }
-        }
-        shown.sort_by_key(|item| item.at);
+        let shown = first_of_each_kind(items, &mut incomplete);
         let response = wire::GetExpiriesResponse {
             expiries: shown.iter().map(|item| to_wire(item, now)).collect(),
             incomplete_kinds: incomplete.iter().map(ToString::to_string).collect(),
@@ -97,6 +88,44 @@ pub(super) async fn warnings(context: &QueryContext<'_>, probes: &[NodeProbe<'_>
     let items = credential_expiries(context, probes).await?;
     let may = |action| authorize(context.unsealed, &context.state, context.caller, action, &Target::Cluster).is_ok();
     Ok(Expiry::warnings(items, context.unsealed.now(), may))
+}
+
+/// Returns the namespaces and kinds among `items` that the caller may not list.
+async fn denied_lists(
+    context: &QueryContext<'_>,
+    items: &[Expiry],
+    incomplete: &mut BTreeSet<ExpiryKind>,
+) -> Result<Vec<(Option<NamespaceName>, ExpiryKind)>, Refusal> {
+    let lists: BTreeSet<_> = items.iter().map(|item| (item.namespace.clone(), item.kind)).collect();
+    let mut denied = Vec::new();
+    for (namespace, kind) in lists {
+        // A tenant's policies can be slow to compile and to evaluate, and this thread serves other tenants too.
+        tokio::task::yield_now().await;
+        context.unsealed.policies.compile(&context.state, namespace.as_ref()).await;
+        let target = namespace.clone().map_or(Target::Cluster, Target::Namespace);
+        match authorize(context.unsealed, &context.state, context.caller, kind.list_action(), &target) {
+            Err(refusal) if refusal.reason == Reason::PermissionDenied => denied.push((namespace, kind)),
+            // One tenant that exceeds its limit on policy time must not make the whole cluster's list fail.
+            Err(_) if context.target.containing_namespace().is_none() => {
+                incomplete.insert(kind);
+                denied.push((namespace, kind));
+            }
+            result => result?,
+        }
+    }
+    Ok(denied)
+}
+
+/// Returns the first [`ITEMS_PER_KIND_MAX`] items of each kind, soonest first. Adds kinds with more to `incomplete`.
+fn first_of_each_kind(mut items: Vec<Expiry>, incomplete: &mut BTreeSet<ExpiryKind>) -> Vec<Expiry> {
+    items.sort();
+    let mut shown = Vec::new();
+    for of_kind in items.chunk_by(|a, b| a.kind == b.kind) {
+        shown.extend(of_kind.iter().take(ITEMS_PER_KIND_MAX).cloned());
+        incomplete.extend(of_kind.get(ITEMS_PER_KIND_MAX).map(|item| item.kind));
+    }
+    shown.sort_by_key(|item| item.at);
+    shown
 }
 
 /// Returns what a person must renew, including the certificates in each node's configuration.
@@ -118,5 +147,23 @@ fn to_wire(item: &Expiry, now: Time) -> wire::Expiry {
         expire_time: time::timestamp(item.at),
         expired: item.at <= now,
         next_step: item.describe(now).1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_is_limited_to_its_soonest_items() {
+        let item = |kind, at| Expiry::new(kind, String::new(), Time(at));
+        let certificates = |count: u64| (0..count).map(move |at| item(ExpiryKind::Certificate, at));
+        let admin = || [item(ExpiryKind::LastAdmin, 1_000)];
+        for (count, expected) in [(500, vec![]), (501, vec![ExpiryKind::Certificate])] {
+            let mut incomplete = BTreeSet::new();
+            let shown = first_of_each_kind(certificates(count).rev().chain(admin()).collect(), &mut incomplete);
+            assert_eq!(shown, certificates(500).chain(admin()).collect::<Vec<_>>());
+            assert_eq!(Vec::from_iter(incomplete), expected);
+        }
     }
 }

@@ -36,7 +36,7 @@ pub(super) async fn section(context: &Context) -> Option<Section> {
         parts.push(Part::Text("This list may not be complete. To see all that your roles allow:".to_owned()));
         parts.push(Part::Command("chancery cluster expiring".to_owned()));
     } else if parts.is_empty() {
-        parts.push(Part::Text("Nothing expires in that time.".to_owned()));
+        parts.push(Part::Text("Nothing that you may list expires in that time.".to_owned()));
     }
     let description = "What expires or is destroyed in the next 30 days, unless a person acts.";
     Some(Section::new("Expiring next", parts).description(description))

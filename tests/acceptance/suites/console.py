@@ -665,8 +665,7 @@ class EverydayJobs(ConsoleTest):
         self.assertEqual(tab.submit("Verify", {"Signed message": "v1.0"}).status, 422)
         tab.open("")
         self.assertNotIn("Get started", tab.text())
-        # `chancery decrypt` authenticates a file before it prints it, and so decrypts twice.
-        expected = {"Encrypt or sign": 4, "Decrypt or verify": 5, "Refused": 2}
+        expected = {"Encrypt or sign": 4, "Decrypt or verify": 4, "Refused": 2}
         wait_for("the operations in the chart", lambda: expected.items() <= chart_totals(tab).items())
 
     def test_issue_a_certificate(self):

@@ -55,7 +55,10 @@ pub async fn decrypt<K: KeyProvider>(
         }
         CiphertextKind::Unary => return Err(invalid_ciphertext()), // Too long for a unary ciphertext.
         CiphertextKind::EnvelopeFile(_) => {
-            decrypt_envelope(keys, associated_data, &prefix, &mut input, &mut output, &mut progress).await?
+            let (header, segments) = prefix.split_first_chunk().ok_or_else(invalid_ciphertext)?;
+            let (decryptor, key, version) = decryptor_from_header(keys, associated_data, header).await?;
+            let bytes = decrypt_segments(decryptor, segments, &mut input, &mut output, &mut progress).await?;
+            DecryptSummary { key, version, bytes }
         }
         CiphertextKind::Stream => return Err(server_stream_error()),
     };
@@ -64,7 +67,8 @@ pub async fn decrypt<K: KeyProvider>(
 }
 
 /// Like [`decrypt`], but authenticates the whole input in a first pass before writing anything. The second pass
-/// authenticates it again, so input that changes in between causes an error, never forged plaintext.
+/// authenticates it again, so input that changes in between causes an error, never forged plaintext. The key
+/// provider is called only once.
 ///
 /// # Errors
 /// Fails in the same cases as [`decrypt`].
@@ -72,25 +76,35 @@ pub async fn verify_then_decrypt<K: KeyProvider>(
     keys: &K,
     associated_data: &AssociatedData,
     mut input: impl AsyncRead + AsyncSeek + Unpin,
-    output: impl AsyncWrite + Unpin,
-    progress: impl FnMut(u64),
+    mut output: impl AsyncWrite + Unpin,
+    mut progress: impl FnMut(u64),
 ) -> Result<DecryptSummary, EnvelopeError> {
+    let mut prefix = vec![0; ENVELOPE_HEADER_BYTES];
+    let filled = read_up_to(&mut input, &mut prefix, ENVELOPE_HEADER_BYTES).await?;
+    prefix.truncate(filled);
+    if !matches!(super::kind_of(&prefix), Ok(CiphertextKind::EnvelopeFile(_))) {
+        // Only an envelope file has plaintext that `decrypt` writes before it has authenticated the whole input.
+        return decrypt(keys, associated_data, prefix.as_slice().chain(input), output, progress).await;
+    }
+    let header = EnvelopeHeader::parse(&prefix)?;
+    let (data_key, key, version) = decrypt_data_key(keys, associated_data, &header).await?;
+    let (verifier, decryptor) = (header.decryptor(&data_key)?, header.decryptor(&data_key)?);
     let start = input.stream_position().await.map_err(read_error())?;
-    decrypt(keys, associated_data, &mut input, tokio::io::sink(), |_| {}).await?;
+    decrypt_segments(verifier, &[], &mut input, &mut tokio::io::sink(), &mut |_| {}).await?;
     input.seek(SeekFrom::Start(start)).await.map_err(read_error())?;
-    decrypt(keys, associated_data, input, output, progress).await
+    let bytes = decrypt_segments(decryptor, &[], &mut input, &mut output, &mut progress).await?;
+    output.flush().await.map_err(write_error())?;
+    Ok(DecryptSummary { key, version, bytes })
 }
 
-async fn decrypt_envelope<K: KeyProvider>(
-    keys: &K,
-    associated_data: &AssociatedData,
-    prefix: &[u8],
+/// Decrypts `segments`, followed by the rest of `input`. Returns the length of the plaintext.
+async fn decrypt_segments(
+    mut decryptor: StreamDecryptor,
+    segments: &[u8],
     input: &mut (impl AsyncRead + Unpin),
     output: &mut (impl AsyncWrite + Unpin),
     progress: &mut impl FnMut(u64),
-) -> Result<DecryptSummary, EnvelopeError> {
-    let (header, segments) = prefix.split_first_chunk::<ENVELOPE_HEADER_BYTES>().ok_or_else(invalid_ciphertext)?;
-    let (mut decryptor, key, version) = decryptor_from_header(keys, associated_data, header).await?;
+) -> Result<u64, EnvelopeError> {
     let mut buffer = vec![0; BUFFER_BYTES];
     // Reserve the maximum up front: reallocation would leave plaintext in freed memory.
     let mut plaintext = Zeroizing::new(Vec::with_capacity(2 * BUFFER_BYTES));
@@ -111,7 +125,7 @@ async fn decrypt_envelope<K: KeyProvider>(
     output.write_all(&plaintext).await.map_err(write_error())?;
     bytes += plaintext.len() as u64;
     progress(bytes);
-    Ok(DecryptSummary { key, version, bytes })
+    Ok(bytes)
 }
 
 /// Decrypts the data key in an envelope header. Returns the segment decryptor, and the name and version of the wrapping
@@ -122,8 +136,17 @@ pub(super) async fn decryptor_from_header<K: KeyProvider>(
     header: &[u8; ENVELOPE_HEADER_BYTES],
 ) -> Result<(StreamDecryptor, String, u32), EnvelopeError> {
     let header = EnvelopeHeader::parse(header)?;
+    let (data_key, key, version) = decrypt_data_key(keys, associated_data, &header).await?;
+    Ok((header.decryptor(&data_key)?, key, version))
+}
+
+async fn decrypt_data_key<K: KeyProvider>(
+    keys: &K,
+    associated_data: &AssociatedData,
+    header: &EnvelopeHeader,
+) -> Result<(Secret<DATA_KEY_BYTES>, String, u32), EnvelopeError> {
     let DecryptOutput { plaintext, key, version } =
         keys.decrypt_data_key(header.wrapped_data_key(), associated_data).await?;
     let data_key = Secret::<DATA_KEY_BYTES>::from_slice(plaintext.expose()).ok_or_else(invalid_ciphertext)?;
-    Ok((header.decryptor(&data_key)?, key, version))
+    Ok((data_key, key, version))
 }

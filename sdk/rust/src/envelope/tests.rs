@@ -1,16 +1,18 @@
 //! Round-trip and tampering tests with real keys, using `kms` directly in place of a node.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use kms::{Algorithm, KeyMaterial};
 use types::KeyId;
 
 use super::*;
 
-/// A key provider that performs the node's operations in process.
-pub(super) struct LocalKeyProvider(KeyMaterial);
+/// A key provider that performs the node's operations in process, and counts its decryptions.
+pub(super) struct LocalKeyProvider(KeyMaterial, AtomicUsize);
 
 impl LocalKeyProvider {
     pub(super) fn new() -> Self {
-        Self(KeyMaterial::new(KeyId([7; 16]), 3, Algorithm::Aes256Gcm, &[9; 32]).expect("locks"))
+        Self(KeyMaterial::new(KeyId([7; 16]), 3, Algorithm::Aes256Gcm, &[9; 32]).expect("locks"), AtomicUsize::new(0))
     }
 }
 
@@ -39,6 +41,7 @@ impl KeyProvider for LocalKeyProvider {
         ciphertext: &[u8],
         associated_data: &AssociatedData,
     ) -> Result<DecryptOutput, EnvelopeError> {
+        self.1.fetch_add(1, Ordering::Relaxed);
         let ciphertext = kms::Ciphertext::parse(ciphertext)?;
         let plaintext = kms::decrypt(&self.0, &binding(associated_data)?, &ciphertext)?;
         Ok(DecryptOutput { plaintext, key: "namespaces/default/keys/k".to_owned(), version: self.0.version() })
@@ -156,6 +159,18 @@ async fn verify_then_decrypt_writes_nothing_if_truncated() {
         .await
         .expect("opens");
     assert!(out == test_data(3 * BUFFER_BYTES));
+}
+
+#[tokio::test]
+async fn verify_then_decrypt_calls_the_key_provider_once() {
+    for len in [0, 65_536, 65_537] {
+        let (keys, mut out) = (LocalKeyProvider::new(), Vec::new());
+        let input = std::io::Cursor::new(encrypt_bytes(&test_data(len)).await);
+        let summary =
+            verify_then_decrypt(&keys, &associated_data("acme"), input, &mut out, |_| {}).await.expect("decrypts");
+        assert!(out == test_data(len), "{len} bytes");
+        assert_eq!((summary.bytes, keys.1.load(Ordering::Relaxed)), (len as u64, 1));
+    }
 }
 
 #[tokio::test]

@@ -73,6 +73,9 @@ fn last_seen_generation(context: &Context, pinned: &[types::SpkiHash]) -> u64 {
 pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Failure> {
     cli_common::process::private_memory::protect()?;
     let RestoreArgs { decryption, signer, node, shares, latest_generation, .. } = args;
+    if let Some(until) = args.until.filter(|until| *until > now()) {
+        note(&format!("warning: `--until` {} is in the future by this machine's clock", until.to_rfc3339()));
+    }
     let pinned = signer.pinned_keys(context)?;
     let config = node.load(|_| {})?;
     let passphrase = ask_for_passphrase(&config, true)?;

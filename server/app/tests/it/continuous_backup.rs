@@ -188,8 +188,13 @@ async fn set_protections(admin: &JsonClient) -> [(&'static str, Value, Value); 4
 /// Checks a restore to `until`, which is after the first two keys were created.
 async fn check_point_in_time(old: &Cluster, destination: &Destination, until: Time) {
     let (_slot, config) = Cluster::reserve_slot(BackupSettings::default());
-    let options = restore_options(config, Some(destination.dir()), destination.identities(), old.key_hash());
-    let restored = restore(RestoreOptions { until: Some(until), ..options }).await.expect("restores");
+    let options = |until| RestoreOptions {
+        until: Some(until),
+        ..restore_options(config.clone(), Some(destination.dir()), destination.identities(), old.key_hash())
+    };
+    let future = restore(options(now().after(types::Millis::from_hours(1)))).await;
+    assert!(matches!(future, Err(BackupError::Settings(text)) if text.contains("would exclude nothing")));
+    let restored = restore(options(until)).await.expect("restores");
     let replay = restored.replay;
     assert_eq!((restored.quarantined, replay.quarantine, replay.keys), (1, Some(QuarantineReason::PointInTime), 2));
     let lacks = |action, resource: &str| {

@@ -181,6 +181,17 @@ pub(crate) fn restore_into(
         }
         replay.follow(log)?;
     }
+    // Compare with the log, because this machine's clock may be wrong.
+    if let Some(until) = options.until
+        && replay.report().quarantine.is_none()
+    {
+        return Err(BackupError::Settings(format!(
+            "`--until` {} would exclude nothing, because the backup log ends at {}: pass an earlier time, which is in \
+             UTC unless it has an offset, or omit `--until` to restore everything",
+            until.to_rfc3339(),
+            replay.state.time().to_rfc3339()
+        )));
+    }
     if !options.trusts_clock {
         clock_check::check_clock(clock::wall(), replay.state.time())?;
     }

@@ -2,8 +2,8 @@
 //!
 //! Each page is a `memfd_secret(2)` mapping, which is also removed from the kernel's direct map. If the kernel lacks
 //! that, the page is anonymous memory with `mlock(2)`, `MADV_DONTDUMP` and `MADV_DONTFORK`. Both kinds count against
-//! `RLIMIT_MEMLOCK`, so a page is divided into 128 slots of 32 bytes, and a secret occupies consecutive slots. If
-//! neither kind is available, allocation fails instead of falling back to ordinary memory.
+//! `RLIMIT_MEMLOCK`, so a page of any size is divided into blocks of 128 slots of 32 bytes, and a secret occupies
+//! consecutive slots of one block. If neither kind is available, allocation fails instead of using ordinary memory.
 //!
 //! Other systems, which run only clients, get `mlock(2)` alone.
 //!
@@ -17,8 +17,8 @@ use zeroize::Zeroize as _;
 
 const SLOT_BYTES: usize = 32;
 /// Each slot corresponds to one bit of a `u128`.
-const SLOTS_PER_PAGE: usize = 128;
-const PAGE_BYTES: usize = SLOT_BYTES * SLOTS_PER_PAGE;
+const SLOTS_PER_BLOCK: usize = 128;
+const BLOCK_BYTES: usize = SLOT_BYTES * SLOTS_PER_BLOCK;
 #[cfg(target_os = "linux")]
 const LOCKED_PAGE_ADVICE: &[libc::c_int] = &[libc::MADV_DONTDUMP, libc::MADV_DONTFORK];
 #[cfg(not(target_os = "linux"))]
@@ -27,7 +27,7 @@ const LOCKED_PAGE_ADVICE: &[libc::c_int] = &[];
 /// Secret bytes in locked memory, zeroized on drop.
 pub struct LockedBytes {
     bytes: NonNull<[u8]>,
-    page: usize,
+    block: usize,
     slots: u128,
 }
 
@@ -40,8 +40,8 @@ pub struct LockedSecret(LockedBytes);
 pub struct LockError(#[from] io::Error);
 
 impl LockedBytes {
-    /// Maximum length of a secret: one page.
-    pub const BYTES_MAX: usize = PAGE_BYTES;
+    /// Maximum length of a secret: one block.
+    pub const BYTES_MAX: usize = BLOCK_BYTES;
 
     /// Copies 1 to [`Self::BYTES_MAX`] bytes into locked memory.
     ///
@@ -57,12 +57,12 @@ impl LockedBytes {
         Ok(secret)
     }
 
-    /// Returns the bytes of locked memory that the secret uses: its length rounded up to 32-byte slots, or a whole page
-    /// if that is more than half a page.
+    /// Returns the bytes of locked memory that the secret uses: its length rounded up to 32-byte slots, or a whole
+    /// block if that is more than half a block.
     #[must_use]
     pub fn footprint(&self) -> usize {
         let bytes = self.expose().len().div_ceil(SLOT_BYTES).saturating_mul(SLOT_BYTES);
-        if bytes > PAGE_BYTES / 2 { PAGE_BYTES } else { bytes }
+        if bytes > BLOCK_BYTES / 2 { BLOCK_BYTES } else { bytes }
     }
 
     /// Returns the secret bytes. The caller must not copy them to memory that is not zeroized.
@@ -97,7 +97,7 @@ impl Drop for LockedBytes {
         // SAFETY: as in `expose`, and `&mut self` makes this the only reference. `zeroize` writes are not optimized
         // away.
         unsafe { self.bytes.as_mut() }.zeroize();
-        arena.release(self.page, self.slots);
+        arena.release(self.block, self.slots);
     }
 }
 
@@ -127,26 +127,26 @@ pub fn check_lockable(bytes: usize) -> Result<(), LockError> {
     // Hold the arena lock, so that concurrent checks do not use up each other's share of `RLIMIT_MEMLOCK`.
     let _arena = arena();
     let mut pages = Vec::new();
-    let locked = (0..bytes.div_ceil(PAGE_BYTES)).try_for_each(|_| map_locked().map(|page| pages.push(page)));
+    let locked = (0..bytes.div_ceil(page_bytes())).try_for_each(|_| map_locked().map(|page| pages.push(page)));
     pages.into_iter().for_each(unmap);
     Ok(locked?)
 }
 
-/// All locked pages of the process. The arena is global because `RLIMIT_MEMLOCK` is, and because a page must outlive
+/// All locked blocks of the process. The arena is global because `RLIMIT_MEMLOCK` is, and because a block must outlive
 /// every secret in it.
 struct Arena {
-    pages: Vec<Page>,
+    blocks: Vec<Block>,
 }
 
-struct Page {
+struct Block {
     base: NonNull<[u8; SLOT_BYTES]>,
     used: u128,
 }
 
 // SAFETY: `base` points to a process-wide mapping that is not tied to a thread.
-unsafe impl Send for Page {}
+unsafe impl Send for Block {}
 
-static ARENA: Mutex<Arena> = Mutex::new(Arena { pages: Vec::new() });
+static ARENA: Mutex<Arena> = Mutex::new(Arena { blocks: Vec::new() });
 
 fn arena() -> MutexGuard<'static, Arena> {
     ARENA.lock()
@@ -155,44 +155,59 @@ fn arena() -> MutexGuard<'static, Arena> {
 impl Arena {
     fn allocate(&mut self, len: usize) -> Result<LockedBytes, LockError> {
         let slot_count = len.div_ceil(SLOT_BYTES);
-        if !(1..=SLOTS_PER_PAGE).contains(&slot_count) {
-            let text = format!("cannot lock a secret of {len} bytes: the length must be 1 to {PAGE_BYTES}");
+        if !(1..=SLOTS_PER_BLOCK).contains(&slot_count) {
+            let text = format!("cannot lock a secret of {len} bytes: the length must be 1 to {BLOCK_BYTES}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text).into());
         }
-        if self.pages.iter().all(|page| first_free_run(page.used, slot_count).is_none()) {
+        if self.blocks.iter().all(|block| first_free_run(block.used, slot_count).is_none()) {
             self.grow()?;
         }
-        let find_free = |(page_index, page): (usize, &mut Page)| {
-            first_free_run(page.used, slot_count).map(|slot| (page_index, slot))
+        let find_free = |(block_index, block): (usize, &mut Block)| {
+            first_free_run(block.used, slot_count).map(|slot| (block_index, slot))
         };
-        let location = self.pages.iter_mut().enumerate().find_map(find_free);
-        let (page_index, slot) = location.ok_or_else(|| io::Error::from(io::ErrorKind::OutOfMemory))?;
-        let page = self.pages.get_mut(page_index).ok_or_else(|| io::Error::from(io::ErrorKind::OutOfMemory))?;
+        let location = self.blocks.iter_mut().enumerate().find_map(find_free);
+        let (block_index, slot) = location.ok_or_else(|| io::Error::from(io::ErrorKind::OutOfMemory))?;
+        let block = self.blocks.get_mut(block_index).ok_or_else(|| io::Error::from(io::ErrorKind::OutOfMemory))?;
         let slots = slot_mask(slot_count) << slot;
-        page.used |= slots;
+        block.used |= slots;
         // SAFETY: `first_free_run` found `slot_count` free slots starting at `slot`, so `slot + slot_count` ≤ 128 and
-        // the `len` bytes are inside the page.
-        let start = unsafe { page.base.add(slot as usize) }.cast::<u8>();
-        Ok(LockedBytes { bytes: NonNull::slice_from_raw_parts(start, len), page: page_index, slots })
+        // the `len` bytes are inside the block.
+        let start = unsafe { block.base.add(slot as usize) }.cast::<u8>();
+        Ok(LockedBytes { bytes: NonNull::slice_from_raw_parts(start, len), block: block_index, slots })
     }
 
-    fn release(&mut self, page: usize, slots: u128) {
-        if let Some(page) = self.pages.get_mut(page) {
-            page.used &= !slots;
+    fn release(&mut self, block: usize, slots: u128) {
+        if let Some(block) = self.blocks.get_mut(block) {
+            block.used &= !slots;
         }
     }
 
     /// Maps one more page. Pages are never unmapped, because they are reused and unmapping would race with `expose`.
     fn grow(&mut self) -> Result<(), LockError> {
         let base = map_secret().or_else(|_| map_locked())?;
-        self.pages.push(Page { base: base.cast(), used: 0 });
+        self.blocks.extend(blocks_of(base.cast(), page_bytes()));
         Ok(())
     }
 }
 
+/// Divides the page of `len` bytes at `page` into empty blocks.
+fn blocks_of(page: NonNull<u8>, len: usize) -> impl Iterator<Item = Block> {
+    (0..len / BLOCK_BYTES).map(move |index| {
+        let base = page.map_addr(|address| address.saturating_add(index * BLOCK_BYTES));
+        Block { base: base.cast(), used: 0 }
+    })
+}
+
+/// Returns the size of a page, which is the unit in which the kernel locks memory. On arm64 it can be 16 or 64 KiB.
+fn page_bytes() -> usize {
+    // SAFETY: the call takes no pointers, and only reads a constant of the system.
+    let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    usize::try_from(bytes).unwrap_or(BLOCK_BYTES)
+}
+
 /// Returns a mask with the lowest `slots` bits set. `slots` must be 1 to 128.
 const fn slot_mask(slots: usize) -> u128 {
-    u128::MAX >> (SLOTS_PER_PAGE - slots)
+    u128::MAX >> (SLOTS_PER_BLOCK - slots)
 }
 
 /// Returns the index of the first run of `slots` consecutive zero bits in `used`.
@@ -215,7 +230,7 @@ fn map_secret() -> io::Result<NonNull<libc::c_void>> {
     let fd = unsafe { libc::syscall(libc::SYS_memfd_secret, libc::O_CLOEXEC) };
     let fd = libc::c_int::try_from(fd).ok().filter(|fd| *fd >= 0).ok_or_else(io::Error::last_os_error)?;
     // SAFETY: this function owns `fd`, which is open. The mapping keeps the memory alive after `close`.
-    let truncate_result = unsafe { libc::ftruncate(fd, PAGE_BYTES as libc::off_t) };
+    let truncate_result = unsafe { libc::ftruncate(fd, page_bytes() as libc::off_t) };
     let mapped = if truncate_result == 0 { map(libc::MAP_SHARED, fd) } else { Err(io::Error::last_os_error()) };
     // SAFETY: this function owns `fd` and closes it exactly once.
     unsafe { libc::close(fd) };
@@ -248,7 +263,7 @@ fn populate(base: NonNull<libc::c_void>) -> io::Result<NonNull<libc::c_void>> {
 fn map_locked() -> io::Result<NonNull<libc::c_void>> {
     let base = map(libc::MAP_PRIVATE | libc::MAP_ANONYMOUS, -1)?;
     // SAFETY: the range is the mapping created above.
-    if unsafe { libc::mlock(base.as_ptr(), PAGE_BYTES) } != 0 {
+    if unsafe { libc::mlock(base.as_ptr(), page_bytes()) } != 0 {
         let error = io::Error::last_os_error();
         unmap(base);
         return Err(error);
@@ -259,14 +274,14 @@ fn map_locked() -> io::Result<NonNull<libc::c_void>> {
 fn map(flags: libc::c_int, fd: libc::c_int) -> io::Result<NonNull<libc::c_void>> {
     // SAFETY: a new mapping at an address chosen by the kernel does not affect existing memory.
     let base =
-        unsafe { libc::mmap(std::ptr::null_mut(), PAGE_BYTES, libc::PROT_READ | libc::PROT_WRITE, flags, fd, 0) };
+        unsafe { libc::mmap(std::ptr::null_mut(), page_bytes(), libc::PROT_READ | libc::PROT_WRITE, flags, fd, 0) };
     NonNull::new(base).filter(|base| base.as_ptr() != libc::MAP_FAILED).ok_or_else(io::Error::last_os_error)
 }
 
 fn apply_advice(base: NonNull<libc::c_void>, advice: &[libc::c_int]) -> io::Result<NonNull<libc::c_void>> {
     for advice in advice {
         // SAFETY: this module owns the mapping, and neither advice changes its contents.
-        if unsafe { libc::madvise(base.as_ptr(), PAGE_BYTES, *advice) } != 0 {
+        if unsafe { libc::madvise(base.as_ptr(), page_bytes(), *advice) } != 0 {
             let error = io::Error::last_os_error();
             unmap(base);
             return Err(error);
@@ -277,7 +292,7 @@ fn apply_advice(base: NonNull<libc::c_void>, advice: &[libc::c_int]) -> io::Resu
 
 fn unmap(base: NonNull<libc::c_void>) {
     // SAFETY: only called for a mapping that was never added to the arena, so nothing points to it.
-    unsafe { libc::munmap(base.as_ptr(), PAGE_BYTES) };
+    unsafe { libc::munmap(base.as_ptr(), page_bytes()) };
 }
 
 #[cfg(test)]
@@ -298,7 +313,7 @@ mod tests {
 
     #[test]
     fn variable_length_secrets_do_not_overlap() {
-        let lens = [1, 31, 32, 33, 138, 1_218, 2_375, 4_095, PAGE_BYTES];
+        let lens = [1, 31, 32, 33, 138, 1_218, 2_375, 4_095, BLOCK_BYTES];
         let pattern = |len: usize, round: usize| vec![u8::try_from((len + round) % 251).expect("small"); len];
         let mut secrets = Vec::new();
         for round in 0..20 {
@@ -313,13 +328,22 @@ mod tests {
         }
         assert!(secrets.iter().all(|(secret, bytes)| secret.expose() == bytes.as_slice()));
         assert_eq!(format!("{:?}", secrets[0].0), "LockedBytes(1 bytes, redacted)");
-        assert!(LockedBytes::new(&[]).is_err() && LockedBytes::new(&[0; PAGE_BYTES + 1]).is_err());
+        assert!(LockedBytes::new(&[]).is_err() && LockedBytes::new(&[0; BLOCK_BYTES + 1]).is_err());
+    }
+
+    #[test]
+    fn blocks_cover_a_page_of_any_size() {
+        for len in [4_096, 16_384, 65_536, page_bytes()] {
+            let page = NonNull::<u8>::dangling();
+            let offsets = blocks_of(page, len).map(|block| block.base.addr().get() - page.addr().get());
+            assert!(offsets.eq((0..len).step_by(BLOCK_BYTES)), "{len}");
+        }
     }
 
     #[test]
     fn first_free_run_matches_linear_search() {
         let reference = |used: u128, slots: usize| {
-            (0..=SLOTS_PER_PAGE - slots).find(|at| used & (slot_mask(slots) << at) == 0).map(|at| at as u32)
+            (0..=SLOTS_PER_BLOCK - slots).find(|at| used & (slot_mask(slots) << at) == 0).map(|at| at as u32)
         };
         let mut used = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c834_u128;
         for round in 0..200_u32 {

@@ -100,7 +100,7 @@ fn argon2_costs_are_accepted_up_to_their_limits() {
 }
 
 #[test]
-fn locked_secret_occupies_whole_slots_or_a_whole_page() {
+fn locked_secret_occupies_whole_slots_or_a_whole_block() {
     let footprint = |bytes: usize| LockedBytes::new(&vec![1; bytes]).expect("locks").footprint();
     assert_eq!([1, 32, 33, 2_048, 2_049, 4_096].map(footprint), [32, 32, 64, 2_048, 4_096, 4_096]);
 }

@@ -37,8 +37,8 @@ pub struct Setting {
 }
 
 impl Item {
-    /// Calls a `List` or `Get` action with those of `values` that its request has. Returns the resources, and the token
-    /// of the next page.
+    /// Calls a `List` or `Get` action. `values` sets the request's fields by name, and unknown names are ignored.
+    /// Returns the resources, and the token of the next page.
     ///
     /// # Errors
     /// Fails if the call does.

@@ -295,7 +295,7 @@ pub(crate) fn immutable(field: &str, old: Option<&Fields>) -> String {
     format!("`{field}` is {value} and cannot be changed: declare that, or use another name")
 }
 
-/// Encodes a request for `action` with those of `values` for which it has a field.
+/// Encodes a request for `action` from `values`, ignoring names that are not fields of the request.
 pub(crate) fn encode_request(action: Action, mut values: Fields) -> Result<Vec<u8>, String> {
     let input = descriptors::method(action.as_str()).ok_or("unknown RPC")?.input();
     values.retain(|name, _| input.get_field_by_name(name).is_some());

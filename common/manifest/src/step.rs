@@ -22,7 +22,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// Builds a call of `action` with those of `values` that its request has.
+    /// Builds a step that calls `action`. `values` sets the request's fields by name, and unknown names are ignored.
     ///
     /// # Errors
     /// Fails if a value does not fit its field.

@@ -270,7 +270,7 @@ fn accesses(actions: &[Action], state: &State, caller: &Caller, target: &Target)
 }
 
 /// Refuses a workload's change through another API. There it could choose an identifier that takes the key name of
-/// another client's import, and a token of a client's login role would stand in for its certificate.
+/// another client's import, and a token of a client's login role could be used instead of its certificate.
 fn check_port(caller: &Caller) -> Result<(), Refusal> {
     if caller.front_end != FrontEnd::Kmip && matches!(caller.principal, Principal::Workload(_)) {
         return Err(Refusal::new(Reason::WrongPurpose, "a workload changes KMIP objects only through the KMIP port"));

@@ -1246,7 +1246,7 @@ pub struct CreateLoginSecretRequest {
     /// A fixed token with neither field gets the role's `token_period`, if it has one.
     #[prost(message, optional, tag = "7")]
     pub period: ::core::option::Option<::prost_types::Duration>,
-    /// Instead of creating a secret, accepts this X.509 certificate (DER) as the role on the KMIP port, whoever signed it.
+    /// Instead of creating a secret, accepts this X.509 certificate (DER) as the role on the KMIP port, from any issuer.
     /// It works until it expires, or for `ttl` if that is shorter, and for at most 3,660 days.
     #[prost(bytes = "vec", tag = "8")]
     pub certificate: ::prost::alloc::vec::Vec<u8>,

@@ -668,6 +668,10 @@ pub struct Binding {
     /// GrantRole, unset keeps the budget of an existing binding, and an empty message removes it.
     #[prost(message, optional, tag = "5")]
     pub budget: ::core::option::Option<super::super::kms::v1::Budget>,
+    /// Changes whenever the binding does. If it is set in GrantRole or RevokeRole, and the binding has since been changed
+    /// or revoked, the call fails with PRECONDITION_FAILED (AIP-154).
+    #[prost(string, tag = "6")]
+    pub etag: ::prost::alloc::string::String,
 }
 /// Request for `OperatorService.GrantRole`.
 #[derive(Debug)]
@@ -921,11 +925,11 @@ pub struct GetExpiriesRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetExpiriesResponse {
-    /// The first 500 items of each kind, soonest first.
+    /// The first 500 items of each kind that the caller may list, soonest first.
     #[prost(message, repeated, tag = "1")]
     pub expiries: ::prost::alloc::vec::Vec<Expiry>,
-    /// The kinds of which items may be absent: there are more than 500, the caller may not list them, or a node did not
-    /// respond.
+    /// The kinds of which items may be absent: there are more than 500, a node did not respond, or access could not be
+    /// checked. Items to which the caller is denied access have no effect on this field.
     #[prost(string, repeated, tag = "2")]
     pub incomplete_kinds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

@@ -283,7 +283,7 @@ async fn invalid_delivery_fails_at_startup() {
     let valid = delivery(dir.path());
     for (expected, invalid) in [
         ("not absolute", FileDelivery { directory: "files".into(), ..valid.clone() }),
-        ("no user", FileDelivery { user: "nobody-of-that-name".to_owned(), ..valid.clone() }),
+        ("no user", FileDelivery { user: "nonexistent-user".to_owned(), ..valid.clone() }),
         ("must be set together", FileDelivery { signal: Some("HUP".to_owned()), command: Vec::new(), ..valid.clone() }),
     ] {
         let config = ServeConfig { deliveries: vec![invalid], ..ServeConfig::new(dir.path().join("agent.sock")) };

@@ -24,7 +24,7 @@ impl Query<AuditFeature> for wire::GetHeadsRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GetHeadsResponse, Detail), Refusal> {
         let unsealed = context.unsealed;
-        let unreachable = if self.catch_up { audit_logs::catch_up(unsealed).await } else { Vec::new() };
+        let unreachable = if self.catch_up { audit_logs::catch_up(unsealed).await.unreachable } else { Vec::new() };
         // `context.state` is from before the catch-up.
         let state = unsealed.state();
         let signer = audit_signer::signer(unsealed)?;

@@ -54,15 +54,13 @@ impl Query<AuditFeature> for wire::SearchRequest {
         audit_placement::require(context.unsealed, None)?;
         let mut response = wire::SearchResponse::default();
         if token.is_none() {
-            // Use the state from before the catch-up. Records committed since may not be copied yet, and would look
-            // missing.
             let mut gaps = audit_logs::gaps(context.unsealed, &context.state);
             let is_recent =
                 filter.query.until.is_none_or(|until| until.0.saturating_add(RECENT_MS) > context.unsealed.now().0);
             if is_recent || gaps.iter().any(|gap| gap.cause == GapCause::Missing) {
-                let unreachable = audit_logs::catch_up(context.unsealed).await;
-                response.unreachable_nodes = unreachable.iter().map(|node| node.0).collect();
-                gaps = audit_logs::gaps(context.unsealed, &context.state);
+                let report = audit_logs::catch_up(context.unsealed).await;
+                response.unreachable_nodes = report.unreachable.iter().map(|node| node.0).collect();
+                gaps = report.gaps;
             }
             response.gaps = gaps.iter().map(audit::gap).collect();
         }

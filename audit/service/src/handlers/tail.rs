@@ -166,7 +166,7 @@ struct Tail {
 impl Tail {
     /// Sends the `newest` matching records, or else those after the cursor. Then follows the logs if `follow` is set.
     async fn run(&mut self, newest: Option<usize>, follow: bool) -> Result<(), Refusal> {
-        let unreachable = audit_logs::catch_up(&self.unsealed).await;
+        let unreachable = audit_logs::catch_up(&self.unsealed).await.unreachable;
         let mut ends = self.log_ends();
         if let Some(limit) = newest {
             self.send_newest(limit, &ends).await?;

@@ -119,10 +119,17 @@ pub fn unexpected_gaps(unsealed: &UnsealedNode, state: &State) -> Vec<Gap> {
     gaps
 }
 
+/// What [`catch_up`] could not get.
+pub struct CatchUpReport {
+    /// The peers that did not commit their heads.
+    pub unreachable: Vec<NodeId>,
+    /// The [`gaps`] up to the heads that were committed.
+    pub gaps: Vec<Gap>,
+}
+
 /// Makes every node commit its head, and copies the logs that this node keeps up to those heads. Afterward it has the
-/// records of all calls that were answered earlier, unless [`gaps`] reports them. Returns the peers that did not commit
-/// their heads.
-pub async fn catch_up(unsealed: &UnsealedNode) -> Vec<NodeId> {
+/// records of all calls that were answered earlier, unless the report says otherwise.
+pub async fn catch_up(unsealed: &UnsealedNode) -> CatchUpReport {
     let nodes: Vec<NodeId> = unsealed.state().nodes().map(|(node, _)| node).collect();
     let commit = async |node| {
         if node == unsealed.node {
@@ -132,8 +139,9 @@ pub async fn catch_up(unsealed: &UnsealedNode) -> Vec<NodeId> {
         matches!(timeout(CATCH_UP_STEP_TIMEOUT, peer.commit_audit_head(CommitAuditHeadRequest {})).await, Ok(Ok(_)))
     };
     let committed = join_all(nodes.iter().copied().map(commit)).await;
+    let mut state = unsealed.state();
     let copy_all = async {
-        let state = unsealed.fresh_state().await.unwrap_or_else(|_| unsealed.state());
+        state = unsealed.fresh_state().await.unwrap_or_else(|_| unsealed.state());
         let heads = state.audit_heads();
         let copies = heads.iter().filter(|head| head.log != LogName::Cluster && keeps(unsealed, &state, head.log));
         join_all(copies.map(|head| extend_copy(unsealed, head, Accept::Proven))).await;
@@ -142,13 +150,13 @@ pub async fn catch_up(unsealed: &UnsealedNode) -> Vec<NodeId> {
             let _ = local.wait_for(|local| local.size() >= state.cluster_audit_head().size).await;
         }
     };
-    let before = unsealed.state();
     if timeout(CATCH_UP_STEP_TIMEOUT, copy_all).await.is_err() {
-        let lagging = before.audit_heads().into_iter().filter(|head| local_head(unsealed, head.log).size < head.size);
+        let lagging = state.audit_heads().into_iter().filter(|head| local_head(unsealed, head.log).size < head.size);
         lagging.filter(|head| head.log != LogName::Cluster).for_each(|head| mark_behind(unsealed, head.log));
     }
     let failed = nodes.into_iter().zip(committed).filter(|(node, committed)| !committed && *node != unsealed.node);
-    failed.map(|(node, _)| node).collect()
+    // An older state would omit the newest gaps, and a newer one has records that are not copied yet.
+    CatchUpReport { unreachable: failed.map(|(node, _)| node).collect(), gaps: gaps(unsealed, &state) }
 }
 
 /// Waits up to a second for the first `size` records of `log`, if this node lacks some. The caller may have learned

@@ -126,9 +126,10 @@ async fn find_backups(
     erased: LogPosition,
 ) -> (Vec<KnownBackup>, bool) {
     let unsealed = context.unsealed;
-    let (before, from) = (unsealed.state(), created.time.before(CLOCK_MARGIN));
-    let mut is_complete = Box::pin(audit_logs::catch_up(unsealed)).await.is_empty();
-    for gap in audit_logs::gaps(unsealed, &before) {
+    let from = created.time.before(CLOCK_MARGIN);
+    let report = Box::pin(audit_logs::catch_up(unsealed)).await;
+    let mut is_complete = report.unreachable.is_empty();
+    for gap in report.gaps {
         // Backups are recorded in the nodes' logs, and wait for their sync.
         let has_no_backup = gap.log == LogName::Cluster || gap.cause == GapCause::Unsynced;
         is_complete = is_complete && (has_no_backup || ends_before(unsealed, gap, from).await);

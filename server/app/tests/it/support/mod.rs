@@ -584,6 +584,11 @@ impl Cluster {
         response
     }
 
+    /// Returns the runtime on which a running node serves its clients.
+    pub(crate) fn runtime(&self, index: usize) -> &tokio::runtime::Runtime {
+        self.nodes[index].runtime.as_ref().expect("runs")
+    }
+
     /// Makes a node drain as on SIGTERM, until [`Self::stop`].
     pub(crate) fn drain(&self, index: usize) {
         self.nodes[index].drain.cancel();
@@ -666,15 +671,17 @@ impl Cluster {
         status.is_ok_and(|status| status.get_ref().sealed)
     }
 
-    /// Waits until a node is reachable, unsealed and fewer than 10 log entries behind.
+    /// Waits until a node is reachable, unsealed and has applied every entry that another node had applied before.
     pub(crate) async fn wait_caught_up(&self, index: usize) {
         let client = self.client().await;
+        let target = std::sync::OnceLock::new();
         wait_until("the node to catch up", || async {
             let running = self.nodes[index].running.as_ref();
             assert!(running.is_some_and(|(_, task)| !task.is_finished()), "node {} has exited", index + 1);
             let Ok(status) = client.cluster().status(wire::GetStatusRequest {}).await else { return false };
             let node = status.nodes.iter().find(|node| node.node == index as u64 + 1);
-            node.is_some_and(|node| node.reachable && !node.sealed && node.lag < 10)
+            let Some(node) = node.filter(|node| node.reachable && !node.sealed) else { return false };
+            Some(node.applied_index) >= *target.get_or_init(|| status.nodes.iter().map(|node| node.applied_index).max())
         })
         .await;
     }

@@ -105,6 +105,30 @@ async fn fence_does_not_wait_for_leases_when_all_nodes_are_up() {
 /// After a follower crashes, a disable is not acknowledged until any lease that the follower may hold has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: run by `make test-slow`"]
+async fn overloaded_nodes_keep_their_leases() {
+    let lease = types::limits::NODE_LEASE_MIN.to_std();
+    let cluster = Cluster::form_with_lease(3, lease).await;
+    // For 90 seconds, a task that another thread wakes would wait behind these. The health port still answers.
+    let mut backlog = tokio::task::JoinSet::new();
+    let last_tasks = [0, 1, 2].map(|node| {
+        let runtime = cluster.runtime(node).handle();
+        for _ in 0..60_000 {
+            backlog.spawn_on(async { std::thread::sleep(Duration::from_millis(3)) }, runtime);
+        }
+        runtime.spawn(async {})
+    });
+    // Every lease from before the backlog has expired after this.
+    tokio::time::sleep(lease).await;
+    for (node, last_task) in last_tasks.iter().enumerate() {
+        let is_ready = async || cluster.get_from_health_port(node, "/readyz").await.starts_with("HTTP/1.1 200");
+        wait_until("the node to renew its lease", is_ready).await;
+        assert!(!last_task.is_finished(), "node {} renewed its lease only after the backlog", node + 1);
+    }
+    backlog.shutdown().await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn dead_node_delays_disable_until_lease_expires() {
     let mut cluster = Cluster::form_with_lease(3, LEASE).await;
     let leader = cluster.leader().await;

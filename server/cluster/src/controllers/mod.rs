@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
+use tokio_util::sync::CancellationToken;
 
 use self::backup_log::BackupLog;
 use self::peer_allowlist::PeerPinner;
@@ -39,7 +40,7 @@ pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>, resources: Raft
     };
     tasks.spawn("peer key pinning", pinner.run());
     tasks.spawn("peer discovery", PeerDiscovery { node: node(), unsealed: unsealed(), discovered_peers }.run());
-    tasks.spawn("node controller", node_loop::run(node(), unsealed(), members));
+    tasks.spawn("node controller", on_own_thread(node_loop::run(node(), unsealed(), members)));
     tasks
         .spawn("root key rotation", RootKeyRotator { node: node(), unsealed: unsealed(), seals, storage_cipher }.run());
     tasks.spawn("supersession check", supersession::run(node(), unsealed()));
@@ -52,4 +53,22 @@ pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>, resources: Raft
     tasks.spawn("membership", membership::run(node(), unsealed()));
     tasks.spawn("protected index", protected_index::run(node(), unsealed()));
     tasks.spawn("compromise recovery", compromise_recovery::run(unsealed()));
+}
+
+/// Polls `task` on a thread of its own until it ends or the returned future is dropped. On an overloaded node, a task
+/// of the runtime waits for seconds each time that it is woken, which is too slow to renew a lease.
+async fn on_own_thread(task: impl Future<Output = ()> + Send + 'static) {
+    let (runtime, dropped, task) = (tokio::runtime::Handle::current(), CancellationToken::new(), Box::pin(task));
+    let _guard = dropped.clone().drop_guard();
+    let until_dropped = async move {
+        tokio::select! {
+            biased;
+            () = dropped.cancelled() => {}
+            () = task => {}
+        }
+    };
+    let result = tokio::task::spawn_blocking(move || runtime.block_on(until_dropped)).await;
+    if let Err(Ok(panic)) = result.map_err(tokio::task::JoinError::try_into_panic) {
+        std::panic::resume_unwind(panic);
+    }
 }

@@ -266,13 +266,24 @@ fn peering(
     })
 }
 
+/// The calls that carry leases, fences and node reports. They do little but wait for Raft, and must not queue behind
+/// the calls of clients: a node that loses its lease sends all its clients to the other nodes, and overloads them too.
+const PRIORITY_CALLS: [&str; 3] = [
+    "/chancery.member.v1.MemberService/AwaitApplied",
+    "/chancery.member.v1.MemberService/Propose",
+    "/chancery.member.v1.MemberService/RenewLease",
+];
+
 /// Runs the handlers of `routes` on the current runtime, so that they do not occupy the Raft threads that serve the
-/// peer port.
+/// peer port. The [`PRIORITY_CALLS`] stay on those threads.
 fn on_current_runtime(routes: tonic::service::Routes) -> tonic::service::Routes {
     let runtime = tokio::runtime::Handle::current();
     let middleware = move |request: axum::extract::Request, next: axum::middleware::Next| {
         let runtime = runtime.clone();
         async move {
+            if PRIORITY_CALLS.contains(&request.uri().path()) {
+                return next.run(request).await;
+            }
             let task = AbortOnDropHandle::new(runtime.spawn(next.run(request)));
             task.await.unwrap_or_else(|_| axum::http::StatusCode::INTERNAL_SERVER_ERROR.into_response())
         }

@@ -117,14 +117,13 @@ class Tab:
         wait_for(f"`{text}` on the page {self.path}", lambda: self.page.reload() and text in self.text())
 
     def accessibility_violations(self):
-        """The serious and critical findings of axe-core."""
+        """The findings of axe-core."""
         if not self.page.evaluate("'axe' in window"):
             self.page.evaluate(f"() => {{ {tools.axe_core()}\n}}")
         return [
             f"{violation['id']}: {node['html'][:200]}: {node['failureSummary']}"
             for violation in self.page.evaluate(RUN_AXE)
             for node in violation["nodes"]
-            if node["impact"] in ("serious", "critical")
         ]
 
     def screenshot(self, name):

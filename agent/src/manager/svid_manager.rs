@@ -272,9 +272,12 @@ impl<U: Upstream> SvidManager<U> {
         };
         match (&result, &workload.profile) {
             (Err(error), None) => tracing::warn!(entry, %error, "cannot obtain an X.509-SVID"),
-            (Err(error), Some(profile)) => {
+            (Err(error @ UpstreamError::Refused(_)), Some(profile)) => {
                 let needs = "the profile, and the role certificate-requester in its namespace";
                 tracing::warn!(entry, %profile, %error, needs, "cannot obtain or check a certificate");
+            }
+            (Err(error), Some(profile)) => {
+                tracing::warn!(entry, %profile, %error, "cannot obtain or check a certificate");
             }
             (Ok(_), _) => {}
         }

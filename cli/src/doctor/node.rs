@@ -127,7 +127,14 @@ pub(super) fn check_sites(metrics: Option<&Metrics>, report: &mut Report) {
     }
     match metrics.value("survives{loss=\"site\"}") {
         None => report.skip("sites", NEEDS_UNSEALED_NODE),
-        Some(recovery) if recovery > 0.0 => report.ok("sites", "the cluster survives the loss of a site"),
+        Some(recovery) if recovery > 0.0 => {
+            let text = match recovery {
+                3.0.. => "the cluster survives the loss of a site without an operator",
+                2.0.. => "the cluster survives the loss of a site after `chancery cluster recover`",
+                _ => "the cluster survives the loss of a site only by `chancery backup restore`",
+            };
+            report.ok("sites", text);
+        }
         Some(_) => report.warn("sites", "the cluster cannot survive the loss of a site", SEE_STATUS),
     }
 }
@@ -209,7 +216,7 @@ mod tests {
             ok    node     ready
             ok    clock    250ms from cluster time
             ok    backups  the newest in /backups is 10m old
-            ok    sites    the cluster survives the loss of a site
+            ok    sites    the cluster survives the loss of a site only by `chancery backup restore`
             ok    expiry   no certificate or credential expires soon"#]],
         );
     }

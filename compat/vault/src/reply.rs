@@ -5,6 +5,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use kernel::http::JSON;
 use kernel::http::error::HttpError;
+use kernel::pipeline::denial;
 use serde_json::{Value, json};
 use types::{Reason, Refusal};
 
@@ -112,6 +113,17 @@ impl Error {
     /// Converts `NOT_FOUND`, which is status 400 for a write, to the error that a read gets.
     pub(crate) fn for_read(self) -> Self {
         if self.reason == Some(Reason::NotFound) { Self::not_found() } else { self }
+    }
+
+    /// Says in the general denial that a role may not help. Every path gets this text, so it reveals no mount.
+    pub(crate) fn with_engine_advice(mut self) -> Self {
+        if self.message == denial::without_target().message {
+            self.message = "permission denied: either Chancery does not serve this path, or no role or policy allows \
+                            this call. Send requests for `kv` and other engines to Vault. For transit and PKI, an \
+                            admin grants a role with `chancery role grant`"
+                .to_owned();
+        }
+        self
     }
 
     pub(crate) fn encode(&self) -> Encoded {

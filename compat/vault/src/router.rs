@@ -45,7 +45,7 @@ async fn serve(client: &mut Client, head: &Parts, body: Body, is_public: bool) -
     let result = result.unwrap_or_else(|_| {
         Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, "the request timed out and may have taken effect"))
     });
-    let mut response = result.unwrap_or_else(|error| {
+    let mut response = result.map_err(Error::with_engine_advice).unwrap_or_else(|error| {
         let (status, media_type, body) = error.encode();
         let retry_after = error.retry_after.map(|value| [(RETRY_AFTER, value)]);
         (status, [(CONTENT_TYPE, media_type)], retry_after, body).into_response()

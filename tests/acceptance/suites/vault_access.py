@@ -172,12 +172,21 @@ class RandomPolicies(AccessCase):
         fixed = requests(make_csr(cluster, subject=f"/CN=a.{DOMAIN}").read_text())
         callers = create_logins(random.Random(seed), vault, key, [path for _, path, _ in fixed])
 
+        step("nothing moves while a login or another policy could download a key")
+        vault.write("sys/policies/acl/reader", policy='path "transit/+/payroll" { capabilities = ["read"] }')
+        readers = self.items(vault, "apply", "--yes", fails=True)
+        self.assertIn("transit/backup/payroll", readers["sys/policies/acl/reader"]["detail"])
+        self.assertFalse(vault.read("transit/keys/payroll")["exportable"])
+
         step("move, and verify with and without tokens in Vault")
-        items = self.items(vault, "apply", "--yes")
+        items = self.items(vault, "apply", "--yes", *(f"--accept-wider={path}=export" for path in readers))
         self.items(vault, "verify", "auth")
         tokens = [vault.using(vault.write(each.path, **each.fields)["client_token"]) for each in callers]
         verified = self.items(vault, "verify", "auth")
         self.assertEqual({verified[each.login]["action"] for each in callers}, {"verified"})
+        for caller, token in zip(callers, tokens):
+            if caller.login not in readers and is_allowed(token, ("GET", "transit/backup/payroll", None)):
+                self.assertTrue(is_allowed(token, ("PUT", "transit/keys/payroll/config", {})), f"ACCESS_SEED={seed}")
         for server in (vault, self.new):
             server.write(f"pki/roles/{LATER_ROLE}", **role)
             for mount in TRANSIT:

@@ -239,7 +239,11 @@ async fn connect_nodes(target: &TargetArgs, context: &Context) -> Result<Vec<Nod
     if let Some(socket) = &target.socket {
         return Ok(vec![NodeConnection::Socket(socket.clone(), admin_channel(socket).await?)]);
     }
-    let client = context.client().await?;
+    let client = context.client().await.map_err(|failure| {
+        // A share holder often has no credentials, and needs none on the node.
+        let hint = "on the node's machine, add `--socket DATA_DIR/admin.sock`; elsewhere, check CHANCERY_CREDENTIALS";
+        if failure.message().starts_with("no credentials found") { failure.hint(hint) } else { failure }
+    })?;
     let clients = context.node_clients(&client).await;
     Ok(clients.into_iter().map(|(address, client)| NodeConnection::Api(address, client)).collect())
 }

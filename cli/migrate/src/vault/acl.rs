@@ -113,6 +113,17 @@ impl Rule {
         }
     }
 
+    /// Returns whether some token with `rules` may get this rule's capabilities on a path. Unlike in [`allows`], what
+    /// cannot be evaluated counts as allowed.
+    pub(super) fn may_decide(&self, rules: &[Self], path: &str) -> bool {
+        let wins = |other: &Self| {
+            priority(&other.pattern) > priority(&self.pattern) || (other.pattern == self.pattern && other.has("deny"))
+        };
+        self.may_match(path)
+            && !self.has("deny")
+            && !rules.iter().any(|other| other.is_certain() && other.may_match(path) && wins(other))
+    }
+
     pub(super) fn may_match(&self, path: &str) -> bool {
         matches(&self.widest_pattern(), path)
     }

@@ -78,16 +78,11 @@ enum TemplateValue<'a> {
 
 impl IdentityStore {
     pub(super) async fn read(vault: &Vault) -> Result<Self, Failure> {
-        let parse = |policy: &Data| {
-            let mut rules = acl::parse(policy.text("policy"))?;
-            rules.retain(|rule| !SYSTEM_PATHS.iter().any(|start| rule.pattern.starts_with(start)));
-            Some(rules)
-        };
-        let policies = read_all(vault, "sys/policies/acl").await?;
+        let policies = read_policies(vault).await?;
         let enforcements = read_all(vault, "identity/mfa/login-enforcement").await?;
         Ok(Self {
             mfa_targets: enforcements.values().flat_map(|it| MFA_FIELDS.map(|name| it.list(name)).concat()).collect(),
-            policies: policies.iter().map(|(name, policy)| (name.clone(), parse(policy))).collect(),
+            policies,
             entities: read_all(vault, "identity/entity/id").await?,
             groups: read_all(vault, "identity/group/id").await?,
         })
@@ -231,6 +226,17 @@ impl LoginCaller<'_> {
             _ => Unknown,
         }
     }
+}
+
+/// Returns the rules of each policy that can apply to a mount, or `None` if the policy cannot be parsed.
+pub(super) async fn read_policies(vault: &Vault) -> Result<BTreeMap<String, Option<Vec<Rule>>>, Failure> {
+    let parse = |policy: &Data| {
+        let mut rules = acl::parse(policy.text("policy"))?;
+        rules.retain(|rule| !SYSTEM_PATHS.iter().any(|start| rule.pattern.starts_with(start)));
+        Some(rules)
+    };
+    let policies = read_all(vault, "sys/policies/acl").await?;
+    Ok(policies.iter().map(|(name, policy)| (name.clone(), parse(policy))).collect())
 }
 
 /// Reads everything below a path, by name.

@@ -45,8 +45,11 @@ pub(super) async fn plan(plan: &mut Plan<'_>, path: &str, mount: &Mount, has_rol
     };
     let urls = migration.vault.read(&format!("{path}/config/urls")).await.unwrap_or_default();
     if existing.as_ref().is_none_or(|it| it.url.is_empty()) && !urls.list("crl_distribution_points").is_empty() {
-        let text = "Vault's certificates name a CRL, and new ones do not until you run `chancery ca issuer update \
-                    ISSUER --url URL`.";
+        let text = format!(
+            "Vault's certificates name a CRL, and new ones do not until you run `chancery ca issuer update {} --url \
+             https://HOST:PORT`. Pass the address of Chancery's Vault port, without a path.",
+            short_name(&name)
+        );
         item.advise(Urgency::BeforeSwitch, text);
     }
     let versions = existing.as_ref().map_or(&[][..], |issuer| &issuer.versions);

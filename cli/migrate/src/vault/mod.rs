@@ -12,6 +12,7 @@
 //! | `logins`, `grants` | The steps for logins, and their Cedar statements |
 //! | `auth_roles`, `providers` | The conditions of a login, and the keys of its JWTs |
 //! | `callers`, `login_policies` | Whose rules a login gets, and where its statements are stored |
+//! | `exposure` | Who could download the keys that `apply` makes exportable |
 //! | `verify`, `access` | `verify` and `finish`, for keys and for logins |
 //! | `traffic`, `audit_log` | `verify --audit-log`, and its input |
 
@@ -23,6 +24,7 @@ pub(crate) mod backup;
 mod callers;
 mod client;
 mod compare;
+mod exposure;
 mod grants;
 mod issuer;
 mod login_policies;
@@ -81,6 +83,9 @@ pub(crate) struct MoveArgs {
     /// Discard the changes made here to this mount, login or PKI role, such as auth/approle/hr; may be repeated
     #[arg(long, value_name = "PATH")]
     overwrite: Vec<String>,
+    /// Accept that a login could download the moved keys from Vault, as in auth/approle/hr=export; may be repeated
+    #[arg(long, value_name = "LOGIN=export", value_parser = exposure::parse_acceptance)]
+    accept_wider: Vec<String>,
 }
 
 /// The arguments that `migrate vault verify` and `finish` share.
@@ -134,11 +139,11 @@ pub(super) async fn run(command: VaultCommand, context: &Context) -> Result<(), 
     let (migration, report);
     match command {
         VaultCommand::Apply(ApplyArgs { common: args, yes }) if !context.dry_run() => {
-            migration = Migration::connect(args.selection, args.overwrite, Vec::new(), context).await?;
+            migration = Migration::connect(args.selection, args.overwrite, args.accept_wider, context).await?;
             report = apply(&migration, yes, context).await?;
         }
         VaultCommand::Plan(args) | VaultCommand::Apply(ApplyArgs { common: args, .. }) => {
-            migration = Migration::connect(args.selection, args.overwrite, Vec::new(), context).await?;
+            migration = Migration::connect(args.selection, args.overwrite, args.accept_wider, context).await?;
             report = preview(&migration, context).await?;
         }
         VaultCommand::Verify(VerifyArgs { common: args, audit_log }) => {
@@ -185,13 +190,19 @@ impl Migration {
 async fn preview(migration: &Migration, context: &Context) -> Result<Report, Failure> {
     let mut plan = Plan::build(migration).await?;
     plan.validate(&mut Connection::new(&migration.client, context)).await?;
+    let readers = exposure::check(&mut plan).await?;
     note("Nothing was changed. This is what `apply` would do:\n");
-    Ok(Report(plan.steps.into_iter().map(|step| step.item).collect()))
+    Ok(Report(plan.steps.into_iter().map(|step| step.item).chain(readers).collect()))
 }
 
 async fn apply(migration: &Migration, is_confirmed: bool, context: &Context) -> Result<Report, Failure> {
     let (mut plan, mut connection) = (Plan::build(migration).await?, Connection::new(&migration.client, context));
     let requests = plan.validate(&mut connection).await?;
+    let readers = exposure::check(&mut plan).await?;
+    if !readers.is_empty() {
+        note("Nothing was changed.\n");
+        return Ok(Report(readers));
+    }
     let Plan { steps, key_namespaces, .. } = plan;
     let changes = next_steps(steps.iter().map(|step| &step.item), |urgency| urgency == Urgency::ChangesVault);
     if !is_confirmed && !changes.is_empty() {

@@ -37,9 +37,9 @@ const RENAME: &str = "give that key another name with `chancery key update KEY -
 const STATEMENT_PATHS_MAX: usize = 16;
 const WRAPPING_KEY: &str = "vault-migration";
 const WRAPPING_ALGORITHM: api::Algorithm = api::Algorithm::RsaAesKeyWrap3072Sha256;
-const EXPORTABLE: &str = "`apply` sets `exportable` and `allow_plaintext_backup`, which Vault cannot undo. A token \
-                          that may read `export/` or `backup/` can then read the key. If Terraform manages the key, \
-                          set both to true in its files first.";
+pub(super) const EXPORTABLE: &str = "`apply` sets `exportable` and `allow_plaintext_backup`, which Vault cannot undo. \
+                                     A token that may read `export/` or `backup/` can then read the key. If Terraform \
+                                     manages the key, set both to true in its files first.";
 
 /// A key in Vault that can move.
 pub(super) struct SourceKey {

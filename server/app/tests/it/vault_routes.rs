@@ -132,6 +132,11 @@ async fn mounts(api: &mut Api) {
     let listed = json!({"transit/": {"type": "transit"}, "pki/": {"type": "pki"}, "old/keys/": null});
     api.check("GET sys/mounts", NONE, listed).await;
 
+    // A denial mentions other engines whether or not the mount exists.
+    let (status, denial) = send(&api.no_role, "GET secret/data/app", NONE).await;
+    assert!(status == 403 && text(&denial["errors"][0]).contains("`kv`"), "{denial}");
+    assert_eq!(send(&api.no_role, "GET transit/keys/app", NONE).await.1, denial);
+
     // This route always fails, and tells only a caller with a role whether a mount exists.
     for (path, status) in [("secret/a", 400), ("transit/a", 404)] {
         let request = format!("GET sys/internal/ui/mounts/{path}");

@@ -25,6 +25,7 @@ async fn context_selects_credentials_and_namespace() {
     assert_fails(&run(&[], "context use typo"), 3, "does not exist");
     json(&[], "context use prod --dry-run");
     assert_fails(&run(&[], "auth whoami"), 2, "no credentials found");
+    assert_fails(&run(&[], "seal unseal"), 2, "--socket");
 
     assert_eq!(json(&[], "context use prod")["principal"], cluster.root.name());
     json(&[], "namespace create pay");

@@ -143,9 +143,41 @@ pub(super) fn describe(state: &State, name: &str) -> Result<wire::CertificateIss
 
 /// Parses the mutable settings. `apply` checks their limits.
 pub(super) fn parse_settings(issuer: &wire::CertificateIssuer) -> Result<CertificateIssuerSettings, Refusal> {
+    check_base_url(&issuer.url)?;
     let crl_lifetime = issuer.crl_lifetime.as_ref().map(|lifetime| parse_duration("crl_lifetime", lifetime));
     Ok(CertificateIssuerSettings {
         url: (!issuer.url.is_empty()).then(|| issuer.url.trim_end_matches('/').to_owned()),
         crl_lifetime: crl_lifetime.transpose()?.unwrap_or(CRL_LIFETIME_DEFAULT),
     })
+}
+
+/// Refuses the URL of a CRL, an OCSP responder or a Vault mount. Any other path may be the prefix of a reverse proxy.
+fn check_base_url(url: &str) -> Result<(), Refusal> {
+    let is_endpoint = |segment: &str| {
+        matches!(segment, "v1" | "pki" | "crl" | "ocsp")
+            || matches!(segment.rsplit_once('.'), Some((_, "crl" | "crt" | "pem" | "der")))
+    };
+    // The path follows the scheme, an empty segment and the host.
+    if url.split('/').skip(3).any(is_endpoint) {
+        return Err(Refusal::invalid(
+            "the issuer's URL must be a base URL, to which Chancery appends paths such as `/pki/ISSUER/1.crl`: remove \
+             the path, as in `http://pki.example.org`",
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_base_url;
+
+    #[test]
+    fn url_of_an_endpoint_is_not_a_base_url() {
+        for url in ["", "http://pki", "https://crl.example.org:8200/", "http://example.org/chancery"] {
+            assert!(check_base_url(url).is_ok(), "{url}");
+        }
+        for path in ["v1/pki_int/crl", "v1/pki_int", "pki/", "pki/corp/1.crl", "corp.crl", "ocsp"] {
+            assert!(check_base_url(&format!("https://example.org/{path}")).is_err(), "{path}");
+        }
+    }
 }

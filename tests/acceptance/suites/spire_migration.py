@@ -13,6 +13,7 @@ from urllib.parse import quote
 from urllib.request import urlopen
 
 from harness import guide, tools
+from harness.approvals import with_approval
 from harness.cluster import TRUST_DOMAIN, Cluster, ClusterCase
 from harness.mesh import field
 from harness.process import CommandFailed, free_port, run, step, wait_for
@@ -342,6 +343,25 @@ class SideBySide(ClusterCase):
             self.spire.start()
         self.migrate("apply")
         self.assertNotIn("external issuer", reasons())
+
+
+class Approvals(unittest.TestCase):
+    def test_migration_finishes_with_one_signature_for_each_request(self):
+        with Cluster() as cluster:
+            cluster.init()
+            cluster.add_operator("bob", "auditor")
+            cluster.cli("role", "grant", "operators/bob", "admin", "--cluster-wide")
+            cluster.cli("auth", "approval", "set-rules", "--required", 1)
+            spire, parent = SpireServer(cluster), f"{DOMAIN}/hosts/web"
+            spire.create_entry("/ns/shop/cart", parent, selectors=[USER])
+            bob = lambda *arguments: cluster.cli(*arguments, credentials="bob")
+            migrate = lambda *arguments: cluster.json("migrate", "spire", *arguments, "--socket", spire.socket)
+
+            with_approval(lambda: migrate("apply", "--parent", f"{parent}=agents/-"), bob)
+            entries = cluster.json("entry", "list", "--namespace", "shop")
+            self.assertEqual([entry["spiffe_id"] for entry in entries], [f"{DOMAIN}/ns/shop/cart"])
+            with_approval(lambda: migrate("finish"), bob)
+            self.assertEqual(cluster.cli("ca", "bundle", "external", "describe").strip(), "no external authorities")
 
 
 def call(socket, method, request=b"", program=None, has_header=True):

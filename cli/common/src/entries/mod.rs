@@ -89,7 +89,12 @@ async fn write_batches(
     let (waiting, mut completed) = (Spinner::start(), 0);
     for batch in batches {
         let request = BatchWriteEntriesRequest { validate_only, ..batch.clone() };
-        entries.batch_write(request).await.map_err(|error| (completed, Failure::from(error)))?;
+        // Only a valid batch is refused for lack of approval, and only the real call requests that approval.
+        if let Err(error) = entries.batch_write(request).await
+            && !(validate_only && error.reason() == Some(Reason::ApprovalRequired))
+        {
+            return Err((completed, Failure::from(error)));
+        }
         completed += batch.deletes.len() + batch.updates.len() + batch.creates.len();
         waiting.set_message(format!("{} {completed} changes", if validate_only { "validated" } else { "applied" }));
     }

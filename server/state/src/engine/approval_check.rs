@@ -110,7 +110,12 @@ pub(crate) fn check(
             && !matches!(command, Command::AccessToken(_))
             && state.approval_table().len() > 0
             && state.has_admin_role(actor)
-            && changes_state().unwrap_or_default()
+            && match description.action {
+                Action::SetExternalAuthorities | Action::SyncExternalAuthorities => {
+                    changes_external_trust(state, proposal, leader_time)
+                }
+                _ => changes_state().unwrap_or_default(),
+            }
     };
     matches.resets = (matches.approved.is_some() || is_emergency_stop()).then_some(description.action);
     Ok(matches)
@@ -172,6 +177,14 @@ pub(super) fn target_version(state: &State, command: &Command) -> u64 {
         Command::ApiTls(_) => hash_number(&state.api_tls_row().get(&()).map(|row| &row.names)),
         _ => state.resource_revision(command).0,
     }
+}
+
+/// Returns whether a proposal changes the external authorities or their access to the API. A sync's periodic report and
+/// its restart change only its progress and revision, on which no signature depends.
+fn changes_external_trust(state: &State, proposal: &Proposal, leader_time: Time) -> bool {
+    let trust = |state: &State| state.external_authorities().map(|row| (row.document.clone(), row.allows_api));
+    let mut copy = state.clone();
+    copy.run_unchecked(proposal, leader_time).is_ok() && trust(&copy) != trust(state)
 }
 
 fn hash_number(value: &impl serde::Serialize) -> u64 {

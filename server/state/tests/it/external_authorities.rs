@@ -88,6 +88,32 @@ fn only_closing_the_api_and_syncing_need_no_approval() {
 }
 
 #[test]
+fn signatures_are_reset_only_if_trust_changes() {
+    let (old, new) = (authorities("old"), authorities("new"));
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    fixture.execute_approved(start_sync()).expect("approved");
+    fixture.cluster.execute(sync(&old, 0)).expect("reported");
+    fixture.execute_approved(set_api(true)).expect("approved");
+    let sequence = fixture.cluster.state.bundle_sequence();
+    let pending = fixture.request_approval(Action::CreateNamespace, b"pending");
+    for (name, change, is_reset) in [
+        ("acknowledgment", sync(&old, sequence), false),
+        ("periodic report", sync(&old, sequence), false),
+        ("restart", start_sync(), false),
+        ("new authorities", sync(&new, sequence), true),
+        ("closing the API", set_api(false), true),
+        ("closing it again", set_api(false), false),
+    ] {
+        fixture.approve("alice", pending).expect("approves");
+        fixture.cluster.advance_to(fixture.cluster.state.time().after(Millis::from_secs(45)));
+        let command: Command = change.into();
+        assert!(command.requires_fence(), "{name}");
+        fixture.cluster.execute(command).expect("needs no approval");
+        assert_eq!(fixture.cluster.state.approval(pending).expect("pending").signatures.is_empty(), is_reset, "{name}");
+    }
+}
+
+#[test]
 fn only_the_named_principal_can_sync() {
     let (old, new) = (authorities("old"), authorities("new"));
     let mut cluster = cluster_after([start_sync()]);

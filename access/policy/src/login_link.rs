@@ -15,6 +15,8 @@ pub const fn allows(action: Action) -> bool {
     match action {
         // Adding a `permit` or removing a `forbid` can give more access than any role that the session may grant.
         Action::ApplyPolicies => false,
+        // A thief could avoid the keys in the list.
+        Action::ListCanaries => false,
         // Neither gives access, and a key can be restored during its waiting period.
         Action::DestroyKey | Action::RevokeAccessTokens => true,
         _ => matches!(action.oversight(), Oversight::Exempt | Oversight::Delegable | Oversight::Grant),
@@ -22,7 +24,11 @@ pub const fn allows(action: Action) -> bool {
 }
 
 /// Returns whether the session may grant or revoke `role` in `scope`.
+///
+/// The holder of a refused role could do what the session may not: change policies, obtain any SPIFFE ID of a
+/// namespace, or relabel its keys.
 #[must_use]
 pub const fn allows_binding(role: Role, scope: &Scope) -> bool {
-    !matches!(scope, Scope::Cluster) && !matches!(role, Role::PolicyAdmin)
+    !matches!(scope, Scope::Cluster)
+        && !matches!(role, Role::PolicyAdmin | Role::EntryAdmin | Role::Deliverer | Role::KeyAdmin)
 }

@@ -355,17 +355,17 @@ class Approvals(ConsoleTest):
         tab.open("roles/grant?scope=cluster")
         self.assertEqual(tab.submit("Grant role", {"Principal": principal, "Role": "admin"}).status, 403)
         tab.open("roles/grant?ns=shop")
-        self.assertEqual(tab.submit("Grant role", {"Principal": principal, "Role": "key-admin"}).status, 202)
+        self.assertEqual(tab.submit("Grant role", {"Principal": principal, "Role": "key-user"}).status, 202)
         self.check_page(tab, "role-grant-approval")
         request = REQUEST.search(tab.text())[1]
         shop.approve(request)
         self.assertEqual(tab.submit("Grant role").status, 202)
         shop.approve(request, "root")
         tab.submit("Grant role")
-        self.assert_shows(tab, f"Granted key-admin in namespaces/shop to {principal}.")
+        self.assert_shows(tab, f"Granted key-user in namespaces/shop to {principal}.")
 
     def test_edit_and_revocation_wait_for_approval(self):
-        name, user, tab = self.add_key("guarded"), self.add_operator("leaver", "default", "key-admin"), self.new_tab()
+        name, user, tab = self.add_key("guarded"), self.add_operator("leaver", "default", "key-user"), self.new_tab()
         self.enterContext(shop.approval_rules())
 
         def approve_and_submit(button):
@@ -1092,6 +1092,43 @@ class Resources(ConsoleTest):
                 self.assertEqual(tab.submit("Save changes").status, 403)
                 self.assert_shows(tab, "use the CLI")
         self.assertEqual(self.cluster.json("apply", self.manifest)["changes"], [])
+
+    def assert_link_is_refused(self, response):
+        self.assertEqual(response.status, 403)
+        self.assert_shows(self.tab, "login link cannot", "use the CLI")
+
+    def test_login_link_cannot_obtain_a_privileged_identity(self):
+        tab, cluster = self.tab, self.cluster
+        api = self.cli("entry describe api")["spiffe_id"]
+        cluster.cli("role", "grant", api, "deployer", "--cluster-wide")
+        cluster.cli("auth", "group", "update", "team", "--add", f"{api}-member/job")
+        cluster.cli("role", "grant", "groups/team", "policy-admin", "--namespace", "pay")
+        for path, selector in (("/ns/pay/api-member/job", "unix:uid:0"), ("/ns/pay/{name}/job", "k8s:sa:{name}")):
+            tab.open("identities/new?ns=pay")
+            fields = {"Name": path, "Agent": "agents/-", "Selectors": selector}
+            self.assert_link_is_refused(tab.submit("Register workload", fields))
+        self.follow("identities?ns=pay", "api", "Edit")
+        tab.submit("Review changes", {"Hint": "stolen"})
+        self.assert_link_is_refused(tab.submit("Save changes"))
+
+    def test_login_link_cannot_remove_protective_labels_or_list_canaries(self):
+        tab, cluster = self.tab, self.cluster
+
+        def relabel(name, label):
+            self.cli(f"key create {name} --label {label}")
+            self.follow(f"keys/pay/{name}", "Edit")
+            tab.submit("Review changes", {"Labels": "env: dev"})
+            return tab.submit("Save changes")
+
+        self.assertEqual(relabel("unguarded", "env=prod").status, 200)
+        self.assert_link_is_refused(relabel("watched", "sensitive=true"))
+        policy = 'forbid (principal, action == Action::"Encrypt", resource is Key) when { resource.hasTag("frozen") };'
+        cluster.cli("apply", cluster.write("freeze.cedar", policy), "--namespace", "pay")
+        self.assert_link_is_refused(relabel("guarded", "frozen=true"))
+        self.follow("keys/pay/guarded", "Edit")
+        self.save({"Rotation period": "30d"})
+        tab.open("resources/canaries")
+        self.assert_shows(tab, "login link cannot")
 
     def test_concurrent_change_is_not_lost(self):
         tab = self.tab

@@ -122,7 +122,8 @@ pub(super) fn check_may_manage_admin(
 
 fn check_may_change(context: &MutationContext<'_>, binding: &Binding) -> Result<(), Refusal> {
     if context.caller.is_from_login_link() && !login_link::allows_binding(binding.role, &binding.scope) {
-        let text = "the session of a login link cannot grant or revoke `policy-admin` or a cluster-wide role";
+        let (role, scope) = (binding.role.as_str(), &binding.scope);
+        let text = format!("the session of a login link cannot grant or revoke `{role}` in `{scope}`");
         return Err(Refusal::new(Reason::PermissionDenied, format!("{text}: {}", login_link::ADVICE)));
     }
     if binding.role != Role::Admin {

@@ -78,6 +78,8 @@ async fn login_link_starts_one_audited_session_on_every_node() {
     for (fields, expected) in [
         ("scope=cluster&role=auditor", "403"),
         ("ns=default&role=policy-admin", "403"),
+        ("ns=default&role=entry-admin", "403"),
+        ("ns=default&role=key-admin", "403"),
         ("ns=default&role=key-user", "303"),
     ] {
         let form = format!("{csrf}&principal=operators/root&{fields}");

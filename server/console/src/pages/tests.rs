@@ -624,7 +624,9 @@ async fn login_link_is_offered_only_what_the_api_allows() {
         assert_eq!([html.contains("/edit?"), html.contains("/delete?")], [!is_token; 2]);
         assert_eq!(html.contains(policy::login_link::ADVICE), is_token);
         let html = admin.get("/console/roles/grant?ns=pay").await.html;
-        assert_eq!([html.contains("key-admin"), html.contains("policy-admin")], [true, !is_token]);
+        assert_eq!([html.contains("key-signer"), html.contains("policy-admin")], [true, !is_token]);
+        assert_eq!(["key-admin", "entry-admin", "deliverer"].map(|role| html.contains(role)), [!is_token; 3]);
+        assert_eq!(admin.get("/console/resources").await.html.contains("Canaries"), !is_token);
     }
 }
 

@@ -8,7 +8,7 @@ use prost::Message as _;
 use state::{Command, Reply, State};
 use types::{Action, Refusal};
 
-use super::{Mutation, MutationContext, Prepared, encode_for_approval};
+use super::{Mutation, MutationContext, Prepared, encode_for_approval, login_link};
 use crate::keystore::keyring::Keyring;
 use crate::node::Node;
 use crate::node::rate_limits::Cost;
@@ -156,7 +156,11 @@ impl<F: 'static, M: Mutation<F>> DynMutation for Typed<F, M> {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        self.0.command(context)
+        let command = self.0.command(context)?;
+        if context.caller.is_from_login_link() {
+            login_link::check_command(context.state, &command)?;
+        }
+        Ok(command)
     }
 
     fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<Vec<u8>, Refusal> {

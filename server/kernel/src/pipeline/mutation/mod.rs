@@ -2,6 +2,7 @@
 
 pub(super) mod erased;
 pub(super) mod execution;
+mod login_link;
 pub mod plan;
 mod stages;
 mod turns;

@@ -35,7 +35,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct LeaseTracker {
     table: Mutex<Option<LeaseTable>>,
-    /// Per-node locks that allow one `AwaitApplied` call to each node at a time.
+    /// Per-node locks that allow fences one `AwaitApplied` call to each node at a time.
     poll_locks: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
@@ -204,27 +204,31 @@ impl UnsealedNode {
         while let Some(remaining) = self.blocking_nodes(index).get(&node).copied() {
             // The remaining time may shrink during the wait. Each poll is short, so the loop notices soon.
             tokio::select! {
-                () = self.poll_peer(node, index) => {}
+                () = self.poll_peer_in_turn(node, index) => {}
                 () = tokio::time::sleep(remaining) => {}
             }
         }
     }
 
-    /// Waits until `node` has applied `index`, whether or not it holds a lease.
+    /// Waits until `node` has applied `index`, whether or not it holds a lease. It does not wait for its turn to poll,
+    /// because a lease renewal must not queue behind the fences of clients.
     async fn await_peer_applied(&self, node: NodeId, index: u64) {
         while !self.has_applied(node, index) {
             self.poll_peer(node, index).await;
         }
     }
 
-    /// Polls `node` once for its applied index and updates the lease table. Concurrent callers queue up and reuse the
-    /// result.
-    async fn poll_peer(&self, node: NodeId, index: u64) {
+    /// Like [`Self::poll_peer`], but concurrent callers queue up and reuse the result.
+    async fn poll_peer_in_turn(&self, node: NodeId, index: u64) {
         let poll_lock = self.fences.poll_lock(node);
         let _guard = poll_lock.lock().await;
-        if self.has_applied(node, index) {
-            return;
+        if !self.has_applied(node, index) {
+            self.poll_peer(node, index).await;
         }
+    }
+
+    /// Polls `node` once for its applied index and updates the lease table.
+    async fn poll_peer(&self, node: NodeId, index: u64) {
         let polled_at = ClockReading::now().boot;
         let newest = self.with_leases(|table| table.fenced_index()).unwrap_or(0).max(index);
         match self.fetch_applied_index(node, newest).await {

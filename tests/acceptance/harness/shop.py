@@ -127,6 +127,8 @@ class Shop(contextlib.ExitStack):
 
     def _start_services(self):
         backend = self.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", free_port()), HttpBackend))
+        # A flood overflows the default backlog of five. Envoy's connection then times out, and it answers 503.
+        backend.socket.listen(128)
         threading.Thread(target=backend.serve_forever, daemon=True).start()
         self.callback(backend.shutdown)
         config, hosts = (EXAMPLE / "agent.toml").read_text(), sorted(set(SERVICES.values()))

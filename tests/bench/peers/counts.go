@@ -30,6 +30,8 @@ const (
 	// logReader is not counted. At each heartbeat it verifies the audit log's last block again, so its cost depends on
 	// how long the run takes. logBlockReader makes its allocations.
 	logReader, logBlockReader = "audit_store::log::Log::read", "audit_store::files::LogReader::segment_block"
+	// logProver is not counted either. The periodic check of the log's integrity calls it, in most rounds of a slow run.
+	logProver = "audit_store::proofs::<impl audit_store::log::Log>::prove_consistency"
 
 	// countSettleTime follows the calls, so that indexing and detection of their audit records are counted too.
 	countSettleTime = 3 * time.Second
@@ -266,7 +268,7 @@ func readProfile(path string) (total cost, err error) {
 		}
 		key, value, _ := strings.Cut(lines.Text(), "=")
 		switch {
-		case previous == "calls" && callee == logReader:
+		case previous == "calls" && (callee == logReader || callee == logProver):
 			// This line has the position of the calls, and their inclusive cost.
 			total.instructions -= must(strconv.ParseFloat(strings.Fields(key)[1], 64))
 		case key == "fn":

@@ -102,7 +102,6 @@ async fn fence_does_not_wait_for_leases_when_all_nodes_are_up() {
     cluster.stop_all().await;
 }
 
-/// After a follower crashes, a disable is not acknowledged until any lease that the follower may hold has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: run by `make test-slow`"]
 async fn overloaded_nodes_keep_their_leases() {
@@ -128,7 +127,9 @@ async fn overloaded_nodes_keep_their_leases() {
     cluster.stop_all().await;
 }
 
+/// After a follower crashes, a disable is not acknowledged until any lease that the follower may hold has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn dead_node_delays_disable_until_lease_expires() {
     let mut cluster = Cluster::form_with_lease(3, LEASE).await;
     let leader = cluster.leader().await;

@@ -197,7 +197,11 @@ func count(work *workspace, p *process, c countedCase, conn connection, load wor
 		return cost{}, err
 	}
 	file := strings.ToLower(regexp.MustCompile(`\W+`).ReplaceAllString(c.name, "-"))
-	var costs []cost
+	type round struct {
+		cost
+		seconds float64
+	}
+	var busyRounds, idleRounds []round
 	for range *rounds {
 		busy, busyTime, err := p.profile(work, file, call(c.calls))
 		if err != nil {
@@ -207,18 +211,21 @@ func count(work *workspace, p *process, c countedCase, conn connection, load wor
 		if err != nil {
 			return cost{}, err
 		}
-		scale, items := busyTime.Seconds()/idleTime.Seconds(), float64(c.calls*c.items)
-		costs = append(costs, cost{
-			instructions: (busy.instructions - idle.instructions*scale) / items,
-			allocations:  (busy.allocations - idle.allocations*scale) / items,
-		})
+		busyRounds = append(busyRounds, round{busy, busyTime.Seconds()})
+		idleRounds = append(idleRounds, round{idle, idleTime.Seconds()})
 	}
-	// The median leaves out a round in which a periodic task ran, such as the compliance checks.
-	slices.SortFunc(costs, func(a, b cost) int { return cmp.Compare(a.instructions, b.instructions) })
+	// A periodic task, such as the compliance checks, can only add to a round. One in an idle round would be multiplied.
+	byInstructions := func(a, b round) int { return cmp.Compare(a.instructions, b.instructions) }
+	busy, idle := slices.MinFunc(busyRounds, byInstructions), slices.MinFunc(idleRounds, byInstructions)
+	scale, items := busy.seconds/idle.seconds, float64(c.calls*c.items)
+	each := cost{
+		instructions: (busy.instructions - idle.instructions*scale) / items,
+		allocations:  (busy.allocations - idle.allocations*scale) / items,
+	}
 	if load.verify == nil {
-		return costs[len(costs)/2], nil
+		return each, nil
 	}
-	return costs[len(costs)/2], verifySample(load, sample)
+	return each, verifySample(load, sample)
 }
 
 // profile returns what the process does while `during` runs, and keeps the profile as target/callgrind/NAME.

@@ -116,11 +116,11 @@ async fn overloaded_nodes_keep_their_leases() {
         }
         runtime.spawn(async {})
     });
-    // Every lease from before the backlog has expired after this.
-    tokio::time::sleep(lease).await;
+    let old_leases_expire = Instant::now() + lease;
     for (node, last_task) in last_tasks.iter().enumerate() {
         let is_ready = async || cluster.get_from_health_port(node, "/readyz").await.starts_with("HTTP/1.1 200");
-        wait_until("the node to renew its lease", is_ready).await;
+        let has_renewed = async || Instant::now() > old_leases_expire && is_ready().await;
+        wait_until("the node to renew its lease", has_renewed).await;
         assert!(!last_task.is_finished(), "node {} renewed its lease only after the backlog", node + 1);
     }
     backlog.shutdown().await;

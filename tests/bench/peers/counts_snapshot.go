@@ -30,7 +30,7 @@ func countSnapshotLoad(parent *workspace, descriptorsPath string) (cost, error) 
 		return cost{}, err
 	}
 	seal := func(command string) (string, error) {
-		return work.run(s.program, strings.Fields("seal "+command+" --timeout 5m")...)
+		return work.run(s.program, strings.Fields("seal "+command)...)
 	}
 	connections := slices.Repeat([]connection{s.control}, snapshotCallers)
 	load := s.withRequestIDs(s.createKeys())
@@ -38,7 +38,7 @@ func countSnapshotLoad(parent *workspace, descriptorsPath string) (cost, error) 
 		return cost{}, err
 	}
 	// A rotation of the root key replaces the log with a snapshot, so hardly any entry is left to replay.
-	if _, err := seal("rotate-root-key --credentials admin --wait 5m"); err != nil {
+	if _, err := seal("rotate-root-key --credentials admin --wait 5m --timeout 5m"); err != nil {
 		return cost{}, err
 	}
 	var costs []cost
@@ -61,8 +61,11 @@ func countSnapshotLoad(parent *workspace, descriptorsPath string) (cost, error) 
 			return cost{}, err
 		}
 		total, _, err := s.node.profile(work, "unseal", func() error {
-			_, err := seal("unseal --socket chancery/admin.sock")
-			return err
+			// Under callgrind, the node can take longer than the command waits.
+			return work.retry(func() error {
+				_, err := seal("unseal --socket chancery/admin.sock")
+				return err
+			})
 		})
 		if err != nil {
 			return cost{}, err

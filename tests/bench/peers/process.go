@@ -76,7 +76,7 @@ func (w *workspace) run(program string, arguments ...string) (string, error) {
 	command.Stderr = stderr
 	output, err := command.Output()
 	if err != nil {
-		return "", fmt.Errorf("%s: %w: %s", command, err, stderr)
+		return "", fmt.Errorf("%s: %w: %s%s", command, err, output, stderr)
 	}
 	return strings.TrimSpace(string(output)), nil
 }

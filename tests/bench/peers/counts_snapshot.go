@@ -61,7 +61,7 @@ func countSnapshotLoad(parent *workspace, descriptorsPath string) (cost, error) 
 			return cost{}, err
 		}
 		total, _, err := s.node.profile(work, "unseal", func() error {
-			// Under callgrind, the node can take longer than the command waits.
+			// The first attempt can fail on a busy machine.
 			return work.retry(func() error {
 				_, err := seal("unseal --socket chancery/admin.sock")
 				return err

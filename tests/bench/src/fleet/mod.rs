@@ -269,6 +269,9 @@ impl Fleet {
             let change = async { apply_policy(&client, run).await.map(|applied| revision = applied) };
             policies.push(self.time_change(change, all.clone(), Condition::HasPolicyAfter(previous)).await?);
             previous = revision;
+            // Every agent reports its new revision. The next change would otherwise measure that backlog.
+            sleep(self.pace.pause).await;
+            self.wait_for("agents reported the policy", all.clone(), 1, Condition::HasReported).await?;
         }
         print_times("a policy reaches all agents", &policies);
         self.end_phase("policy changes").await

@@ -3,13 +3,14 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock, Once, OnceLock};
 
 use server::Config;
 use server::config::{ArchiveSettings, AuditConfig, BackupSettings, SealKind, Settings, SinkSettings, WebSettings};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tracing_subscriber::EnvFilter;
 use types::LimitValues;
 
 pub(super) struct Node {
@@ -116,6 +117,7 @@ impl Node {
     }
 
     pub(super) fn start(&mut self, token: Option<String>) {
+        capture_logs();
         let (config, stop) = (self.config(), CancellationToken::new());
         self.kill();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -132,6 +134,15 @@ impl Node {
         self.runtime = Some(runtime);
         self.running = Some((stop, task));
     }
+}
+
+/// Adds the nodes' warnings and errors to the output of a test that fails. `RUST_LOG` selects other events.
+fn capture_logs() {
+    static INSTALL: Once = Once::new();
+    INSTALL.call_once(|| {
+        let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("warn,openraft=off"));
+        tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_test_writer().init();
+    });
 }
 
 /// Returns a free port that no other test in this process is given, so that a node can keep it across restarts. The

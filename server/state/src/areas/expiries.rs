@@ -4,7 +4,7 @@
 //! An item stays in the list after it has expired, until it is renewed, replaced or deleted. One that normally renews
 //! itself is listed only once that is overdue.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ca::federation::parse_bundle;
 use ca::keys::last_expiry;
@@ -270,8 +270,8 @@ impl State {
     }
 
     /// Returns the resources of `scope`, or of the cluster, that expire or are destroyed before `end`. That is often
-    /// intended, so [`Self::expiries`] does not warn about them. It takes the first `max` from each index that are
-    /// not `hidden`. It may read a whole index, so call it on a blocking thread.
+    /// intended, so [`Self::expiries`] does not warn about them. It takes the first `max` from each index that
+    /// `may_list` accepts. It may read a whole index, so call it on a blocking thread.
     #[must_use]
     pub fn resource_expiries(
         &self,
@@ -279,11 +279,10 @@ impl State {
         now: Time,
         end: Time,
         max: usize,
-        hidden: &BTreeSet<(Option<NamespaceName>, ExpiryKind)>,
+        may_list: &dyn Fn(Option<&NamespaceName>, ExpiryKind) -> bool,
     ) -> Vec<Expiry> {
-        let item = |kind, namespace: Option<&NamespaceName>, at: Time, name: std::fmt::Arguments<'_>| {
-            let is_wanted =
-                at < end && (scope.is_none() || scope == namespace) && !hidden.contains(&(namespace.cloned(), kind));
+        let item = |kind: ExpiryKind, namespace: Option<&NamespaceName>, at: Time, name: std::fmt::Arguments<'_>| {
+            let is_wanted = at < end && (scope.is_none() || scope == namespace) && may_list(namespace, kind);
             is_wanted.then(|| Expiry { namespace: namespace.cloned(), ..Expiry::new(kind, name.to_string(), at) })
         };
         let indexes = self.indexes();

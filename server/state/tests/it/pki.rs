@@ -200,9 +200,14 @@ fn older_certificates_do_not_renew_a_newer_one() {
     let mut cluster = cluster();
     let expiring = |state: &State| -> Vec<Serial> {
         let serials = Vec::from_iter(state.unrenewed_certificates(day(0), Millis::from_days(30)).map(|row| row.0));
-        assert_eq!(state.resource_expiries(Some(&ns("pay")), day(0), day(30), 10, &[].into()).len(), serials.len());
-        let hidden = [(Some(ns("pay")), state::ExpiryKind::Certificate)].into();
-        assert!(state.resource_expiries(Some(&ns("pay")), day(0), day(30), 10, &hidden).is_empty());
+        assert_eq!(state.resource_expiries(Some(&ns("pay")), day(0), day(30), 10, &|_, _| true).len(), serials.len());
+        // Hidden items do not count toward the limit, so one scan reaches all of them.
+        let checked = std::cell::Cell::new(0_usize);
+        let shown = state.resource_expiries(Some(&ns("pay")), day(0), day(30), 1, &|_, _| {
+            checked.set(checked.get() + 1);
+            false
+        });
+        assert_eq!((shown.len(), checked.get()), (0, serials.len()));
         serials
     };
     for number in 100..150 {

@@ -1,12 +1,13 @@
 //! `ClusterService.GetExpiries`, and the expiry warnings in the cluster's status.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use audit::{Detail, Tenant};
 use kernel::common::errors::log_internal;
 use kernel::common::fair_semaphore::FairSemaphore;
 use kernel::common::resource_name;
-use kernel::node::unsealed::StateView;
+use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::authz::authorize;
 use kernel::pipeline::query::{Consistency, Query, QueryContext};
@@ -22,6 +23,9 @@ use crate::health::{self, NodeProbe};
 
 /// Maximum number of items of one kind in a response, so that many certificates cannot hide an admin's credential.
 const ITEMS_PER_KIND_MAX: usize = 500;
+
+/// Whether the caller may list a kind of item in a namespace, or in the cluster.
+type Decisions = BTreeMap<(Option<NamespaceName>, ExpiryKind), Result<(), Refusal>>;
 
 /// Limits concurrent calls, each of which can occupy a thread with a scan of the certificate inventory.
 struct Scans(FairSemaphore<Tenant>);
@@ -43,10 +47,10 @@ impl Query<ClusterFeature> for wire::GetExpiriesRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GetExpiriesResponse, Detail), Refusal> {
-        let (state, now) = (&context.state, context.unsealed.now());
+        let (state, now) = (context.state.clone(), context.unsealed.now());
         let end = self.end_time.map_or(Ok(now.after(CREDENTIAL_EXPIRY_WARNING)), |end| time::time("end_time", &end))?;
         let scope = context.target.containing_namespace().cloned();
-        let (mut credentials, mut incomplete) = (Vec::<Expiry>::new(), BTreeSet::new());
+        let (mut items, mut incomplete) = (Vec::<Expiry>::new(), BTreeSet::new());
         if let Some(name) = &scope {
             state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         } else {
@@ -54,26 +58,24 @@ impl Query<ClusterFeature> for wire::GetExpiriesRequest {
             if probes.iter().any(|probe| probe.hello.is_none()) {
                 incomplete.insert(ExpiryKind::SuppliedCertificate);
             }
-            credentials.extend(credential_expiries(context, &probes).await?.into_iter().filter(|item| item.at < end));
+            items.extend(credential_expiries(context, &probes).await?.into_iter().filter(|item| item.at < end));
         }
-        // Hidden items must not count toward the limit, which would reveal them. So scan again until there are none.
-        let mut hidden = BTreeSet::new();
-        let items = loop {
-            let turn = context.unsealed.local::<Scans>().0.acquire(context.tenant()).await?;
-            let (state, scope, skipped) = (state.clone(), scope.clone(), hidden.clone());
-            let resources = move || {
-                let _turn = turn;
-                state.resource_expiries(scope.as_ref(), now, end, ITEMS_PER_KIND_MAX + 1, &skipped)
+        let turn = context.unsealed.local::<Scans>().0.acquire(context.tenant()).await?;
+        let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
+        // Hidden items must not count toward the limit, which would reveal them. So authorize during the scan.
+        let scan = move || {
+            let _turn = turn;
+            let decisions = RefCell::new(Decisions::new());
+            let may_list = |namespace: Option<&NamespaceName>, kind: ExpiryKind| {
+                let decide = || authorize_list(&unsealed, &state, &caller, namespace, kind);
+                decisions.borrow_mut().entry((namespace.cloned(), kind)).or_insert_with(decide).is_ok()
             };
-            let mut items = tokio::task::spawn_blocking(resources).await.map_err(log_internal)?;
-            credentials.retain(|item| !hidden.contains(&(item.namespace.clone(), item.kind)));
-            items.extend_from_slice(&credentials);
-            let denied = denied_lists(context, &items, &mut incomplete).await?;
-            if denied.is_empty() {
-                break items;
-            }
-            hidden.extend(denied);
+            items.retain(|item| may_list(item.namespace.as_ref(), item.kind));
+            items.extend(state.resource_expiries(scope.as_ref(), now, end, ITEMS_PER_KIND_MAX + 1, &may_list));
+            (items, decisions.into_inner())
         };
+        let (items, decisions) = tokio::task::spawn_blocking(scan).await.map_err(log_internal)?;
+        incomplete.extend(undecided_kinds(decisions, context.target.containing_namespace().is_none())?);
         let shown = first_of_each_kind(items, &mut incomplete);
         let response = wire::GetExpiriesResponse {
             expiries: shown.iter().map(|item| to_wire(item, now)).collect(),
@@ -90,30 +92,33 @@ pub(super) async fn warnings(context: &QueryContext<'_>, probes: &[NodeProbe<'_>
     Ok(Expiry::warnings(items, context.unsealed.now(), may))
 }
 
-/// Returns the namespaces and kinds among `items` that the caller may not list.
-async fn denied_lists(
-    context: &QueryContext<'_>,
-    items: &[Expiry],
-    incomplete: &mut BTreeSet<ExpiryKind>,
-) -> Result<Vec<(Option<NamespaceName>, ExpiryKind)>, Refusal> {
-    let lists: BTreeSet<_> = items.iter().map(|item| (item.namespace.clone(), item.kind)).collect();
-    let mut denied = Vec::new();
-    for (namespace, kind) in lists {
-        // A tenant's policies can be slow to compile and to evaluate, and this thread serves other tenants too.
-        tokio::task::yield_now().await;
-        context.unsealed.policies.compile(&context.state, namespace.as_ref()).await;
-        let target = namespace.clone().map_or(Target::Cluster, Target::Namespace);
-        match authorize(context.unsealed, &context.state, context.caller, kind.list_action(), &target) {
-            Err(refusal) if refusal.reason == Reason::PermissionDenied => denied.push((namespace, kind)),
+/// Checks that the caller may list a kind of item. It may compile policies, so call it on a blocking thread.
+fn authorize_list(
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    caller: &Caller,
+    namespace: Option<&NamespaceName>,
+    kind: ExpiryKind,
+) -> Result<(), Refusal> {
+    // Compile first, or that would count toward the tenant's limit on policy time.
+    drop(unsealed.policies.authorizer(state, namespace));
+    let target = namespace.cloned().map_or(Target::Cluster, Target::Namespace);
+    authorize(unsealed, state, caller, kind.list_action(), &target)
+}
+
+/// Returns the kinds for which access could not be checked. In the list of one namespace, that is an error.
+fn undecided_kinds(decisions: Decisions, is_cluster_wide: bool) -> Result<Vec<ExpiryKind>, Refusal> {
+    let mut kinds = Vec::new();
+    for ((_, kind), decision) in decisions {
+        match decision {
+            // A denial is `NotFound` if the caller may not learn that the namespace exists.
+            Err(refusal) if matches!(refusal.reason, Reason::PermissionDenied | Reason::NotFound) => {}
             // One tenant that exceeds its limit on policy time must not make the whole cluster's list fail.
-            Err(_) if context.target.containing_namespace().is_none() => {
-                incomplete.insert(kind);
-                denied.push((namespace, kind));
-            }
+            Err(_) if is_cluster_wide => kinds.push(kind),
             result => result?,
         }
     }
-    Ok(denied)
+    Ok(kinds)
 }
 
 /// Returns the first [`ITEMS_PER_KIND_MAX`] items of each kind, soonest first. Adds kinds with more to `incomplete`.
@@ -153,6 +158,18 @@ fn to_wire(item: &Expiry, now: Time) -> wire::Expiry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn denials_do_not_make_the_list_incomplete() {
+        let kind = ExpiryKind::NamespaceDestruction;
+        let check = |reason: Reason| {
+            let decisions = Decisions::from([((None, kind), Err(Refusal::new(reason, "refused")))]);
+            [true, false].map(|is_cluster_wide| undecided_kinds(decisions.clone(), is_cluster_wide).ok())
+        };
+        assert_eq!(check(Reason::PermissionDenied), [Some(Vec::new()), Some(Vec::new())]);
+        assert_eq!(check(Reason::NotFound), [Some(Vec::new()), Some(Vec::new())]);
+        assert_eq!(check(Reason::LimitExceeded), [Some(vec![kind]), None]);
+    }
 
     #[test]
     fn each_kind_is_limited_to_its_soonest_items() {

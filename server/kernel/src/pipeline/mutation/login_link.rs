@@ -34,10 +34,12 @@ fn check_entry(state: &State, body: &EntryBody) -> Result<(), Refusal> {
             .is_some_and(|group| group.members.iter().any(|member| template.matches_id(&member.to_string()))),
         _ => template.matches_id(&holder.to_string()),
     };
-    for (binding, _) in state.bindings(None, usize::MAX).items {
-        if !allows_binding(binding.role, &binding.scope) && can_act_as(&binding.principal) {
-            return Err(denied("create or change an entry for a SPIFFE ID with a role that it cannot grant"));
-        }
+    // Bindings are ordered by principal, so this reads a group's members once, however many roles the group has.
+    let mut bindings = state.bindings(None, usize::MAX).items;
+    bindings.retain(|(binding, _)| !allows_binding(binding.role, &binding.scope));
+    bindings.dedup_by(|a, b| a.0.principal == b.0.principal);
+    if bindings.iter().any(|(binding, _)| can_act_as(&binding.principal)) {
+        return Err(denied("create or change an entry for a SPIFFE ID with a role that it cannot grant"));
     }
     Ok(())
 }

@@ -11,9 +11,8 @@ use super::plan::Plan;
 use super::transit::EXPORTABLE;
 use crate::report::{Item, Urgency, abbreviate};
 
-/// The routes that return key material, up to the key's name. `KEY` stands for any wrapping key.
-const ROUTES: [&str; 5] =
-    ["backup", "export/encryption-key", "export/signing-key", "export/hmac-key", "byok-export/KEY"];
+/// The routes that return key material, up to the key's name. `+` stands for any wrapping key.
+const ROUTES: [&str; 5] = ["backup", "export/encryption-key", "export/signing-key", "export/hmac-key", "byok-export/+"];
 /// Follows a login's path in the argument of `--accept-wider`.
 const ACCEPTANCE: &str = "=export";
 
@@ -92,7 +91,8 @@ fn exposed_paths(rules: &[Rule], mount: &str, names: &[&str]) -> Vec<String> {
         shared.is_shared = true;
         own.push(shared);
         for name in names.iter().filter(|name| !acl::allows(&own, &format!("{mount}/keys/{name}/config"), "update")) {
-            if let Some(path) = download_paths(mount, name).into_iter().find(|path| rule.may_decide(rules, path)) {
+            if let Some(path) = download_paths(rule, mount, name).into_iter().find(|path| rule.may_decide(rules, path))
+            {
                 found.entry(name).or_insert(path);
             }
         }
@@ -100,12 +100,18 @@ fn exposed_paths(rules: &[Rule], mount: &str, names: &[&str]) -> Vec<String> {
     found.into_values().collect()
 }
 
-fn download_paths(mount: &str, name: &str) -> Vec<String> {
+/// Returns the paths that download a key. They use the wrapping key and the version that `rule` names, if it does.
+fn download_paths(rule: &Rule, mount: &str, name: &str) -> Vec<String> {
+    let pattern = rule.below(mount).unwrap_or_default();
+    let segment =
+        |index: usize| pattern.trim_end_matches('*').split('/').nth(index).filter(|it| !matches!(*it, "" | "+"));
+    let (wrapping_key, versions) = (segment(1).unwrap_or("KEY"), [segment(3).unwrap_or("1"), "latest"]);
     let mut paths = Vec::new();
     for route in ROUTES {
+        let route = route.replace('+', wrapping_key);
         paths.push(format!("{mount}/{route}/{name}"));
         if route != "backup" {
-            paths.extend(["1", "latest"].map(|version| format!("{mount}/{route}/{name}/{version}")));
+            paths.extend(versions.map(|version| format!("{mount}/{route}/{name}/{version}")));
         }
     }
     paths
@@ -125,6 +131,11 @@ mod tests {
             ("t/*=read,update t/keys/*=read", "t/backup/k"),
             ("t/*=read t/backup/*=deny", "t/export/encryption-key/k"),
             ("t/export/hmac-key/k/*=read", "t/export/hmac-key/k/1"),
+            ("t/export/hmac-key/k/2=read", "t/export/hmac-key/k/2"),
+            ("t/byok-export/*=read", "t/byok-export/KEY/k"),
+            ("t/byok-export/wrap/*=read", "t/byok-export/wrap/k"),
+            ("t/byok-export/wrap/+/3=read", "t/byok-export/wrap/k/3"),
+            ("t/byok-export/wrap/other=read", ""),
             ("t/*=read t/backup/*=deny t/export/*=deny t/byok-export/*=deny", ""),
             ("t/backup/k=read t/backup/k=deny", ""),
             ("t/+/k=update t/keys/*=read t/+/other=read t/export/public-key/*=read", ""),

@@ -77,7 +77,14 @@ fn files_with_secret(dir: &Path) -> Vec<String> {
     for path in list_files(dir) {
         if path.is_dir() {
             paths.extend(files_with_secret(&path));
-        } else if std::fs::read(&path).unwrap().windows(SECRET.len()).any(|window| window == SECRET) {
+            continue;
+        }
+        let bytes = match std::fs::read(&path) {
+            // A running node keeps renaming this file to replace its watermark.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && path.ends_with("raft.tmp") => continue,
+            result => result.unwrap(),
+        };
+        if bytes.windows(SECRET.len()).any(|window| window == SECRET) {
             paths.push(path.display().to_string());
         }
     }

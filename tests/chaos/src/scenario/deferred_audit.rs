@@ -26,6 +26,8 @@ const SYNC_DELAY: &str = "delay_enter=30000";
 const CALLERS_PER_NODE: usize = 4;
 /// Number of calls that each node answers before a fault.
 const CALLS_BEFORE_FAULT: usize = 100;
+/// A power cut just after a sync loses nothing, so the last one is repeated up to this often until a record is lost.
+const EXTRA_CUTS_MAX: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fault {
@@ -50,7 +52,7 @@ pub(super) async fn run(
     report: &mut ScenarioReport,
 ) -> Result<(), BoxError> {
     let client = cluster.clients.all.clone();
-    let gaps = heads(&client).await?.gaps;
+    let gaps = complete_heads(&client).await?.gaps;
     if !gaps.is_empty() {
         report.fail(format!("power cuts left gaps although every record was synced: {gaps:?}"));
     }
@@ -58,7 +60,11 @@ pub(super) async fn run(
     client.security().update_settings(request).await?;
     let (all, mut lost) = (disks.len(), 0);
     let faults = [(Fault::Kill, all), (Fault::StopThenPowerCut, 1), (Fault::PowerCut, 1), (Fault::PowerCut, all)];
-    for (round, (fault, victims)) in faults.into_iter().enumerate() {
+    let extra_cuts = [(Fault::PowerCut, all); EXTRA_CUTS_MAX];
+    for (round, (fault, victims)) in faults.into_iter().chain(extra_cuts).enumerate() {
+        if round >= faults.len() && lost > 0 {
+            break;
+        }
         for (node, result) in inject(cluster, disks, round, fault, victims).await?.into_iter().enumerate() {
             let LogResult { answered, recorded, new_gaps, committed } = result;
             let is_right = if fault == Fault::PowerCut && node < victims {
@@ -122,11 +128,7 @@ async fn inject(
     // A node copies a log only with a proof that its earlier copy is a prefix, so a fork leaves records missing.
     let mut after = GetHeadsResponse::default();
     for node in cluster.clients.verifying_clients() {
-        let is_complete = |heads: &GetHeadsResponse| {
-            heads.unreachable_nodes.is_empty() && heads.gaps.iter().all(|gap| gap.cause == "unsynced")
-        };
-        after =
-            wait_for("complete copies of all audit logs", async || heads(&node).await.ok().filter(is_complete)).await?;
+        after = complete_heads(&node).await?;
     }
     let (logs, mut results) = (logs_of_encryptions(&client, key).await?, Vec::new());
     for (number, answered) in (1..).zip(answered) {
@@ -172,6 +174,14 @@ async fn encrypt_repeatedly(client: Client, name: String, answered: Arc<AtomicUs
 
 async fn heads(client: &Client) -> Result<GetHeadsResponse, chancery_client::Error> {
     client.audit().get_heads(GetHeadsRequest { catch_up: true }).await
+}
+
+/// Waits until a node has copied all logs, and returns its heads. One call waits only briefly for the copies.
+async fn complete_heads(client: &Client) -> Result<GetHeadsResponse, BoxError> {
+    let is_complete = |heads: &GetHeadsResponse| {
+        heads.unreachable_nodes.is_empty() && heads.gaps.iter().all(|gap| gap.cause == "unsynced")
+    };
+    wait_for("complete copies of all audit logs", async || heads(client).await.ok().filter(is_complete)).await
 }
 
 /// Returns the name of the log of each record of a successful encryption with `key`.

@@ -11,7 +11,7 @@ use proto::kms::v1 as kms;
 use types::Reason;
 
 use crate::backup_restore::parse_json;
-use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, files_under, wait_until};
+use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, files_under, must, wait_until};
 
 /// Number of records in a block (docs/spec/audit.md §5).
 const BLOCK_RECORDS: u64 = 256;
@@ -84,11 +84,18 @@ async fn each_request_writes_exactly_one_audit_record() {
         let arguments = ["audit", "tail", "--principal", "operators/worker", "--cursor-file", &cursor, "-o", "json"];
         let output = cluster.cli(&cluster.root, &arguments);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8_lossy(&output.stdout).lines().count()
+        (String::from_utf8_lossy(&output.stdout).lines().count(), !output.stderr.is_empty())
     };
-    assert_eq!((tail(), tail()), (10, 0));
+    assert_eq!((tail().0, tail().0), (10, 0));
     send_mixed_requests(&cluster.client_as(&worker, &[1]).await).await;
-    assert_eq!(tail(), 7);
+    let mut printed = 0;
+    wait_until("a tail that does not warn of a slow node", async || {
+        let (lines, has_warning) = tail();
+        printed += lines;
+        printed >= 7 || !has_warning
+    })
+    .await;
+    assert_eq!(printed, 7);
 
     check_key_usage(&cluster, &root, requests + 1).await;
     check_expiring(&cluster).await;
@@ -97,13 +104,17 @@ async fn each_request_writes_exactly_one_audit_record() {
 /// Checks `key usage` and `key rewrap-status` after `rounds` calls of `send_mixed_requests`.
 async fn check_key_usage(cluster: &Cluster, root: &Client, rounds: usize) {
     let run = |line: &str| cluster.cli(&cluster.root, &line.split(' ').chain(["-o", "json"]).collect::<Vec<_>>());
-    let uses = |line: &str| parse_json(&run(line))["uses"].as_array().expect("is a list").clone();
-    let rows = uses("key usage orders --since yesterday");
+    let uses = async |line: &str| {
+        let complete = async || Some(parse_json(&run(line))).filter(|usage| usage["warnings"][0].is_null());
+        let usage = must(launcher::wait_for("a report that does not warn of a slow node", complete).await);
+        usage["uses"].as_array().expect("is a list").clone()
+    };
+    let rows = uses("key usage orders --since yesterday").await;
     let [decrypt, encrypt] = rows.as_slice() else { panic!("reads and rotations are not uses: {rows:?}") };
     assert_eq!(encrypt["principal"], "operators/worker");
     assert_eq!(encrypt["allowed_count"], rounds);
     assert_eq!(decrypt["failed_count"], rounds);
-    assert!(uses("key usage orders --during 2020-02").is_empty());
+    assert!(uses("key usage orders --during 2020-02").await.is_empty());
     assert!(!run("key usage orders --since 23:00 --until 1:00").status.success());
     assert!(String::from_utf8_lossy(&run("key usage orders --since 2200-01").stderr).contains("starts in the future"));
     assert_eq!(run("key usage mistyped").status.code(), Some(3));
@@ -116,7 +127,7 @@ async fn check_key_usage(cluster: &Cluster, root: &Client, rounds: usize) {
     let (parent, destination_name) = ("namespaces/default".to_owned(), create_key(root, "archive").await);
     let request = kms::ReEncryptRequest { parent, ciphertext, destination_name, ..Default::default() };
     root.crypto().re_encrypt(request).await.expect("re-encrypts");
-    assert_eq!(uses("key usage archive")[0]["action"], "CryptoService.ReEncrypt");
+    assert_eq!(uses("key usage archive").await[0]["action"], "CryptoService.ReEncrypt");
 
     let old_versions =
         |since: &str| parse_json(&run(&format!("key rewrap-status --all-namespaces --used-since {since}")));
@@ -282,7 +293,13 @@ async fn search(client: &Client, principal: &str) -> Vec<wire::Record> {
     loop {
         let request =
             wire::SearchRequest { principal: principal.into(), page_size: 200, page_token, ..Default::default() };
-        let page = client.audit().search(request).await.expect("searches");
+        // A search waits only briefly for the other nodes, and then reports what it lacks.
+        let complete_page = async || {
+            let page = client.audit().search(request.clone()).await.expect("searches");
+            let is_complete = page.unreachable_nodes.is_empty() && page.gaps.iter().all(|gap| gap.cause != "missing");
+            is_complete.then_some(page)
+        };
+        let page = must(launcher::wait_for("a search of complete logs", complete_page).await);
         records.extend(page.records);
         page_token = page.next_page_token;
         if page_token.is_empty() {

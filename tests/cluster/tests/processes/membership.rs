@@ -147,7 +147,12 @@ async fn learner_serves_requests_and_can_be_promoted() {
     let before = issuance_logs(&client).await;
     let issued = agent_client.svids().issue_x509(issue_request()).await.expect("issues");
     assert_eq!(issued.spiffe_id, "spiffe://test.chancery/ns/default/api");
-    let after = issuance_logs(&node_client).await;
+    let mut after = Vec::new();
+    wait_until("the audit record of the issuance", async || {
+        after = issuance_logs(&node_client).await;
+        after.len() > before.len()
+    })
+    .await;
     assert_eq!(after.len(), before.len() + 1, "signing node should record the issuance once");
     assert!(after.iter().all(|log| log == "node-1"), "learner should not record the issuance: {after:?}");
     // An unenrolled client cannot get a certificate through the learner either.

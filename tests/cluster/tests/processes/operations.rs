@@ -52,7 +52,10 @@ async fn accepted_gap_resumes_copying_archiving_and_exports() {
     wait_until("copying to stop", async || causes().await == ["missing"]).await;
 
     assert!(run_ok(&cluster, &["audit", "accept-gap", "node-3", "--dry-run"]).contains("of node-3 were lost"));
-    assert_eq!(causes().await, ["missing"]);
+    // A slow copy of another log is reported as missing too.
+    let mut after_dry_run = causes().await;
+    after_dry_run.dedup();
+    assert_eq!(after_dry_run, ["missing"]);
     assert!(run_ok(&cluster, &["audit", "accept-gap", "node-3"]).contains("of node-3 were lost"));
     encrypt(&third, &key, 1).await;
     wait_until("copying to resume", async || causes().await == ["lost"]).await;

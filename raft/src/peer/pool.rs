@@ -117,7 +117,14 @@ impl ConnectionPool {
         });
         let _runtime_guard = self.shared.runtime.enter();
         // Use `http` because the connector handles TLS. With `https`, tonic would add its own.
-        Endpoint::from_static("http://peer")
+        let mut endpoint = Endpoint::from_static("http://peer");
+        if cfg!(feature = "simulation") {
+            // h2 forgets a canceled stream after a second of real time, and then answers its late frames with a reset.
+            // That extra message would make a simulation depend on the speed of the machine.
+            endpoint =
+                endpoint.http2_reset_stream_duration(Duration::MAX).http2_max_concurrent_reset_streams(usize::MAX);
+        }
+        endpoint
             .http2_keep_alive_interval(Duration::from_secs(1))
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true)

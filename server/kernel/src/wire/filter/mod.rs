@@ -73,7 +73,7 @@ pub fn list_page<M: prost::Message, K>(
     let (mut scanned, mut remaining_bytes, started) = (0, LIST_PAGE_BYTES, Instant::now());
     // Limit the work per call so that it cannot starve other tasks, especially Raft. A page may end early, with a
     // cursor.
-    while page.items.len() < size && scanned < FILTER_SCAN_MAX && started.elapsed() < SCAN_TIME_MAX {
+    while page.items.len() < size && scanned < FILTER_SCAN_MAX {
         // Fetch no more items than the page can hold, because the next page starts where this batch ends.
         let (after, batch_size) = (page.next.as_ref(), (size - page.items.len()).min(SCAN_BATCH_SIZE));
         let fetch_single = || page.items.is_empty().then(|| fetch(after, 1));
@@ -86,7 +86,8 @@ pub fn list_page<M: prost::Message, K>(
             page.items.push(item);
         }
         page.next = batch.next;
-        if page.next.is_none() {
+        // Check the time only after a batch. A first page without one would look like a complete, empty list.
+        if page.next.is_none() || started.elapsed() >= SCAN_TIME_MAX {
             break;
         }
     }

@@ -301,6 +301,8 @@ class Logins(VaultTest):
         of_ci = ["--identity-provider", "ci", "--audience", "chancery"]
         self.login_role("by-claim", *of_ci, "--require-claim", "sub=*:ci:deploy")
         self.login_role("by-account", *of_ci, "--service-account", "ci/deploy")
+        update = '"$0" auth login-role update by-account --token-ttl 30m 2>&1'
+        self.assertIn("TokenReview", run("sh", "-c", update, tools.chancery(), env=cluster.cli_environment()))
         wrong = [service_account_jwt(cluster, "ci", "other", "ci/deploy")]
         wrong.append(service_account_jwt(cluster, "ci", "chancery", "ci/other"))
         wrong.append(f"{jwt.rpartition('.')[0]}.{wrong[0].rpartition('.')[2]}")

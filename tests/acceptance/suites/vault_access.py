@@ -174,7 +174,11 @@ class RandomPolicies(AccessCase):
 
         step("nothing moves while a login or another policy could download a key")
         vault.write("sys/policies/acl/reader", policy='path "transit/+/payroll" { capabilities = ["read"] }')
+        vault.write("sys/policies/acl/version", policy='path "transit/export/+/payroll/7" { capabilities = ["read"] }')
+        vault.write("sys/policies/acl/heredoc", policy='path "a" {\ncomment = <<E\nb\nE\ncapabilities = ["read"]\n}')
         readers = self.items(vault, "apply", "--yes", fails=True)
+        self.assertIn("payroll/7", readers["sys/policies/acl/version"]["detail"])
+        self.assertIn("cannot check", readers["sys/policies/acl/heredoc"]["detail"])
         self.assertIn("transit/backup/payroll", readers["sys/policies/acl/reader"]["detail"])
         self.assertFalse(vault.read("transit/keys/payroll")["exportable"])
 
@@ -317,6 +321,12 @@ class UnprovenAccess(AccessCase):
         weak = vault.using(vault.write("auth/token/create", policies=["keys-only"], ttl="1h")["client_token"])
         self.assertIn("403", self.items(weak, "finish", fails=True)[login]["detail"])
         self.items(weak, "verify", "--exclude", "auth")
+
+        step("that token makes a key exportable only if the unread policies are accepted")
+        vault.write("ops/keys/later")
+        self.assertIn("403", self.items(weak, "apply", "ops/later", "--yes", fails=True)["sys/policies/acl"]["detail"])
+        self.assertFalse(vault.read("ops/keys/later")["exportable"])
+        self.items(weak, "apply", "ops/later", "--yes", "--accept-wider", "sys/policies/acl=export")
 
         step("a signing key that Vault no longer trusts stops the move")
         now = int(time.time())

@@ -298,6 +298,10 @@ class OpenBao(MoveCase):
                 old.write(f"{namespace}/transit/keys/{name}", **options)
                 old.write(f"{namespace}/transit/keys/{name}/rotate")
         self.assertEqual(self.actions(self.environment(old), "plan")["child-namespace team"], "skip")
+        old.write("team/sys/policies/acl/reader", policy='path "pay/transit/*" { capabilities = ["read"] }')
+        planned = self.actions(self.environment(old, "team/pay"), "plan", fails=True)
+        self.assertEqual(planned["key-reader team/sys/policies/acl/reader"], "fail")
+        old.read("team/sys/policies/acl/reader", "DELETE")
         for namespace, wanted in contents.items():
             env = self.environment(old, namespace)
             moved = self.actions(env, "apply", "--yes")

@@ -119,7 +119,7 @@ class RealTeam(ClusterCase):
         self.assertEqual({caller: failed for caller, failed in self.run_applications(self.old).items() if failed}, {})
 
         step("move")
-        self.migrate("plan", "--namespace", "shop")
+        self.assertIn("TokenReview", self.migrate("plan", "--namespace", "shop"))
         keys = self.count("kubectl get", self.kubernetes.kubectl, "get", "--raw", "/openid/v1/jwks")
         trust = ["--url", "https://kubernetes.default.svc", "--jwks", str(self.cluster.write("jwks.json", keys))]
         self.chancery("auth", "identity-provider", "create", "vault-kubernetes", *trust)

@@ -9,8 +9,8 @@ use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::passphrase;
 use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use cli_common::output::Columns;
 use cli_common::output::fields::{format_fields, or_dash, rfc3339, table_duration, table_time};
+use cli_common::output::{Columns, note};
 use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::{IdentityProviderName, LoginRoleName, Millis, Reason, Refusal, ResourceKind};
 
@@ -96,7 +96,8 @@ pub(crate) struct SettingsArgs {
     /// Require a claim, where `*` matches any text and ` || ` separates alternatives; may be repeated
     #[arg(long = "require-claim", value_name = "NAME=PATTERN")]
     required_claims: Option<Vec<String>>,
-    /// Accept this Kubernetes service account, where `*` matches any text; may be repeated
+    /// Accept this Kubernetes service account, where `*` matches any text; a deleted pod's token works until it
+    /// expires; may be repeated
     #[arg(long = "service-account", value_name = "NAMESPACE/NAME")]
     service_accounts: Option<Vec<String>>,
     /// Also accept service account tokens from Secrets, and those that the kubelet has replaced; deleting one in
@@ -195,6 +196,12 @@ pub(crate) async fn run(command: LoginRoleCommand, context: &Context) -> Result<
     let set = async |role: LoginRole, verb: &str| {
         let request = SetLoginRoleRequest { login_role: Some(role), validate_only, request_id: String::new() };
         let role = roles.set(request).await?;
+        if !role.service_accounts.is_empty() {
+            note(
+                "note: Chancery does not call Kubernetes' TokenReview at a login, so the token of a deleted pod or \
+                 service account logs in until it expires. Give the pods tokens with a short `expirationSeconds`.",
+            );
+        }
         context.print_message_as(&role, &format!("{verb} {}, whose callers are {}", role.name, role.spiffe_id))
     };
     match command {

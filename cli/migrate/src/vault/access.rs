@@ -79,7 +79,7 @@ pub(super) async fn verify(migration: &Migration) -> Result<Vec<Item>, Failure> 
                 "Vault has changes or revocations that are not here: run `apply`",
             ));
         }
-        if item.advice.iter().any(|advice| advice.text == providers::ANY_ALGORITHM) {
+        if item.action != Action::Skip && item.advice.iter().any(|advice| advice.text == providers::ANY_ALGORITHM) {
             item.advice.retain(|advice| advice.text != providers::ANY_ALGORITHM);
             let case = format!("{path}=algorithms");
             if !unused.remove(&case) {

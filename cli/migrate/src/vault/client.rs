@@ -80,9 +80,9 @@ impl Vault {
         Ok(vault)
     }
 
-    /// Returns a connection to the root namespace.
-    pub(super) fn root(&self) -> Self {
-        Self { http: self.http.clone(), address: self.address.clone(), namespace: String::new() }
+    /// Returns a connection to another namespace. The root's name is empty.
+    pub(super) fn in_namespace(&self, namespace: &str) -> Self {
+        Self { http: self.http.clone(), address: self.address.clone(), namespace: namespace.to_owned() }
     }
 
     /// Reads a path.

@@ -258,10 +258,7 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, inventory: 
             role.role_id = vault.read(&format!("{path}/role-id")).await?.text("role_id").to_owned();
             is_restricted = has_restricted_secret_id(vault, &path, role).await;
         } else if !role.service_accounts.is_empty() {
-            let text = "Chancery does not ask Kubernetes about a token, so that of a deleted pod or service account \
-                        logs in until it expires. Give the pods projected tokens with a short `expirationSeconds`, \
-                        and pass `--accept-wider auth/METHOD=deleted-pods` to `verify` and `finish`.";
-            item.advise(Urgency::BeforeSwitch, text);
+            item.advise(Urgency::BeforeSwitch, providers::DELETED_PODS);
             item.warnings.push(format!(
                 "tokens from Secrets need `chancery auth login-role update {id} --allow-long-lived-tokens`"
             ));

@@ -83,7 +83,7 @@ pub(crate) struct MoveArgs {
     /// Discard the changes made here to this mount, login or PKI role, such as auth/approle/hr; may be repeated
     #[arg(long, value_name = "PATH")]
     overwrite: Vec<String>,
-    /// Accept that a login could download the moved keys from Vault, as in auth/approle/hr=export; may be repeated
+    /// Accept that a login or policy could download keys from Vault, as in auth/approle/hr=export; may be repeated
     #[arg(long, value_name = "LOGIN=export", value_parser = exposure::parse_acceptance)]
     accept_wider: Vec<String>,
 }
@@ -190,7 +190,7 @@ impl Migration {
 async fn preview(migration: &Migration, context: &Context) -> Result<Report, Failure> {
     let mut plan = Plan::build(migration).await?;
     plan.validate(&mut Connection::new(&migration.client, context)).await?;
-    let readers = exposure::check(&mut plan).await?;
+    let readers = exposure::check(&plan).await?;
     note("Nothing was changed. This is what `apply` would do:\n");
     Ok(Report(plan.steps.into_iter().map(|step| step.item).chain(readers).collect()))
 }
@@ -198,7 +198,7 @@ async fn preview(migration: &Migration, context: &Context) -> Result<Report, Fai
 async fn apply(migration: &Migration, is_confirmed: bool, context: &Context) -> Result<Report, Failure> {
     let (mut plan, mut connection) = (Plan::build(migration).await?, Connection::new(&migration.client, context));
     let requests = plan.validate(&mut connection).await?;
-    let readers = exposure::check(&mut plan).await?;
+    let readers = exposure::check(&plan).await?;
     if !readers.is_empty() {
         note("Nothing was changed.\n");
         return Ok(Report(readers));

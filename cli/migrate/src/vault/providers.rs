@@ -17,6 +17,11 @@ use crate::report::{Action, Item, Urgency};
 pub(super) const ANY_ALGORITHM: &str = "Chancery does not enforce `jwt_supported_algs`: it accepts every asymmetric \
                                         algorithm that fits one of the provider's keys. If that is acceptable, pass \
                                         `--accept-wider auth/METHOD=algorithms` to `verify` and `finish`.";
+/// The advice for Kubernetes logins.
+pub(super) const DELETED_PODS: &str = "Unlike Vault, Chancery does not call Kubernetes' TokenReview at a login, so the \
+                                       token of a deleted pod or service account logs in until it expires. Give the \
+                                       pods projected tokens with a short `expirationSeconds`, and pass \
+                                       `--accept-wider auth/METHOD=deleted-pods` to `verify` and `finish`.";
 
 /// Finds or plans the identity provider whose JWTs an auth method trusts, and returns its name. The keys of an existing
 /// one change only with `--overwrite`.
@@ -39,12 +44,10 @@ pub(super) fn plan(plan: &mut Plan<'_>, method: &Method) -> Option<String> {
              /openid/v1/jwks` prints the file."
         );
         item.advise(Urgency::BeforeApply, text);
+        advise_unenforced(&mut item, &method.config);
         plan.note(item);
         return None;
     };
-    if !method.config.list("jwt_supported_algs").is_empty() {
-        item.advise(Urgency::BeforeSwitch, ANY_ALGORITHM);
-    }
     // A URL alone does not identify a provider, because Kubernetes clusters often share theirs.
     let equal = plan.providers.iter().find(|it| it.url == wanted.url && has_same_keys(it, &wanted));
     let mut documents = Vec::new();
@@ -68,9 +71,22 @@ pub(super) fn plan(plan: &mut Plan<'_>, method: &Method) -> Option<String> {
             wanted
         }
     };
+    advise_unenforced(&mut item, &method.config);
     item.target.clone_from(&provider.name);
     plan.declare(item, documents);
     Some(provider.name)
+}
+
+/// Reports the checks of an auth method that Chancery does not make. This includes a method that cannot move yet,
+/// because the user must know them before `apply` changes Vault.
+fn advise_unenforced(item: &mut Item, config: &Data) {
+    if !config.list("jwt_supported_algs").is_empty() {
+        item.advise(Urgency::BeforeSwitch, ANY_ALGORITHM);
+    }
+    // Once the method can move, each new login role has this advice.
+    if item.action == Action::Skip && !config.text("kubernetes_host").is_empty() {
+        item.advise(Urgency::BeforeSwitch, DELETED_PODS);
+    }
 }
 
 /// Returns whether `provider` has the keys of `wanted`, and accepts no other issuer.
@@ -128,6 +144,19 @@ fn to_jwk(pem: &str) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn method_that_cannot_move_yet_reports_unenforced_checks() {
+        for (config, expected) in [
+            (json!({"jwks_url": "https://ci", "jwt_supported_algs": ["PS256"]}), ANY_ALGORITHM),
+            (json!({"jwks_url": "https://ci", "jwt_supported_algs": []}), ""),
+            (json!({"kubernetes_host": "https://k8s"}), DELETED_PODS),
+        ] {
+            let mut item = Item::new("auth-method", "auth/m", Action::Skip, "");
+            advise_unenforced(&mut item, &Data(config));
+            assert_eq!(item.advice.into_iter().map(|advice| advice.text).collect::<String>(), expected);
+        }
+    }
 
     #[test]
     fn issuer_is_optional_and_keys_are_compared() {

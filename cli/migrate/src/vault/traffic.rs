@@ -126,7 +126,7 @@ pub(super) async fn verify(migration: &Migration, files: &[PathBuf], context: &C
 
 /// Reads from Vault what is needed to understand its log.
 async fn prepare(migration: &Migration) -> Result<AuditLog, Failure> {
-    let (vault, root, mut log) = (&migration.vault, migration.vault.root(), AuditLog::default());
+    let (vault, root, mut log) = (&migration.vault, migration.vault.in_namespace(""), AuditLog::default());
     log.namespace.clone_from(&vault.namespace);
     for mount in vault.read("sys/auth").await?.into_mounts().into_keys() {
         let roles = vault.list(&format!("auth/{mount}/role")).await.ok();

@@ -456,6 +456,8 @@ async fn stored_options(api: &mut Api) {
         ("GET sys/policies/acl/app", NONE, "`provider`"),
         ("GET sys/mounts/auth/approle", NONE, "`provider`"),
         ("GET auth/approle/role/app", NONE, "`provider`"),
+        ("PUT auth/jwt/config", json!({"jwt_supported_algs": ["PS256"]}), "serves only the login"),
+        ("PUT auth/kubernetes/config", json!({"token_reviewer_jwt": "a"}), "serves only the login"),
         ("GET secret/data/app", NONE, "`provider`"),
     ] {
         let (status, response) = send(&api.admin, request, body).await;

@@ -97,11 +97,12 @@ pub(super) fn write_and_verify(
     Ok(())
 }
 
-/// Returns a file name that sorts by time, such as `chancery-20261122T231500.000Z-node-1.chybackup`.
+/// Returns a file name that sorts by time, such as `chancery-20261122T231500Z-0000004711-node-1.chybackup`. The Raft
+/// index keeps a backup from replacing another that has the same time.
 pub(super) fn backup_file_name(manifest: &Manifest) -> String {
     let time: String =
         Time(manifest.created_time_ms).to_rfc3339().chars().filter(|c| !matches!(c, '-' | ':')).collect();
-    format!("chancery-{time}-node-{}.{COMPLETE_EXTENSION}", manifest.node)
+    format!("chancery-{time}-{:010}-node-{}.{COMPLETE_EXTENSION}", manifest.index, manifest.node)
 }
 
 fn names(dir: &Path) -> io::Result<Vec<String>> {

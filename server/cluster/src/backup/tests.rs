@@ -435,6 +435,17 @@ fn prune_keeps_the_latest_backups_of_the_cluster_and_their_log() {
 }
 
 #[test]
+fn backups_with_the_same_time_are_both_kept() {
+    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let saved = [9, 10].map(|index| {
+        let manifest = Manifest { index, ..cluster.manifest() };
+        let bytes = cluster.backup(|parts| parts.manifest = manifest.clone());
+        store::save(dir.path(), &manifest, |out| out.write_all(&bytes)).expect("saves")
+    });
+    assert_eq!(names(dir.path()), saved);
+}
+
+#[test]
 fn damaged_backup_does_not_displace_intact_one() {
     let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
     let all: Vec<_> = (0..4).map(|day| save_backup(&cluster, dir.path(), day)).collect();

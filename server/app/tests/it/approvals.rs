@@ -104,10 +104,14 @@ async fn guarded_change_needs_approval_and_runs_once() {
     let repeated = root.keys().destroy(destroy).await.expect("repeated destroy should succeed");
     assert_eq!(repeated.scheduled_destroy_time, destroyed.scheduled_destroy_time);
     let search = audit::SearchRequest { resource: name, page_size: 100, ..Default::default() };
-    let records = root.audit().search(search).await.expect("searches").records;
-    let approver = |record: &audit::Record| record.detail.get("approved_by").cloned();
-    let allowed = records.iter().filter(|record| record.action == "KeyService.DestroyKey" && record.outcome == "allow");
-    assert_eq!(allowed.filter_map(approver).collect::<Vec<_>>(), ["alice"]);
+    wait_until("the audit record that names the approver", || async {
+        let records = root.audit().search(search.clone()).await.expect("searches").records;
+        let approver = |record: &audit::Record| record.detail.get("approved_by").cloned();
+        let allowed =
+            records.iter().filter(|record| record.action == "KeyService.DestroyKey" && record.outcome == "allow");
+        allowed.filter_map(approver).collect::<Vec<_>>() == ["alice"]
+    })
+    .await;
     cluster.stop_all().await;
 }
 

@@ -33,7 +33,8 @@ async fn archive_resumes_after_outage_and_leader_change() {
     std::fs::remove_file(&root).expect("unmounts");
     use_new_key(&client, "during-outage").await;
     wait_until("the metrics to report the outage", || async {
-        metric(&cluster, leader, "chancery_audit_archive_failures_total").await > 0
+        let failures = (0..3).map(|node| metric(&cluster, node, "chancery_audit_archive_failures_total"));
+        futures::future::join_all(failures).await.iter().any(|count| *count > 0)
             && metric(&cluster, follower, "chancery_audit_archive_lag_records").await > 0
     })
     .await;

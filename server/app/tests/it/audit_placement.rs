@@ -49,8 +49,15 @@ async fn learner_without_copies_relays_and_copies_move_at_a_promotion() {
 
     let learner = nodes.client_with_cached_trust(3).await;
     wait_until("a search of all logs", async || found(&learner).await == 4).await;
-    let heads = learner.audit().get_heads(wire::GetHeadsRequest { catch_up: true }).await.expect("has heads");
-    assert!(heads.keeps_no_copies && heads.gaps.is_empty(), "{heads:?}");
+    // A catch-up that takes more than a second reports the newest records as gaps.
+    let complete = std::sync::OnceLock::new();
+    wait_until("heads without gaps", || async {
+        let heads = learner.audit().get_heads(wire::GetHeadsRequest { catch_up: true }).await.expect("has heads");
+        heads.gaps.is_empty() && complete.set(heads).is_ok()
+    })
+    .await;
+    let heads: wire::GetHeadsResponse = complete.into_inner().expect("is set");
+    assert!(heads.keeps_no_copies, "{heads:?}");
     let wire::TreeHead { log, size, .. } =
         heads.committed.into_iter().find(|head| head.log == "node-2").expect("has it");
     let prove = wire::GetInclusionProofRequest { log: log.clone(), index: size - 1, log_size: size };

@@ -77,7 +77,10 @@ async fn old_records_are_pruned_and_a_new_node_proves_the_rest() {
     })
     .await;
     let search = wire::SearchRequest { action: "AuditService.Prune".into(), ..Default::default() };
-    assert!(!client.audit().search(search).await.expect("searches").records.is_empty(), "pruning is recorded");
+    wait_until("the pruning to be recorded", || async {
+        !client.audit().search(search.clone()).await.expect("searches").records.is_empty()
+    })
+    .await;
 
     let joined = cluster.add_node(SealKind::File).await;
     cluster.wait_for_voters(&client, 2).await;

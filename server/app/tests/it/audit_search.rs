@@ -2,9 +2,10 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use chancery_client::{Client, Error, ResponseStream};
-use proto::audit::v1::{Record, SearchRequest, TailRequest, TailResponse};
+use proto::audit::v1::{Record, SearchRequest, SearchResponse, TailRequest, TailResponse};
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
 use proto::security::v1::UpdateSecuritySettingsRequest;
@@ -35,14 +36,16 @@ async fn one_node_searches_and_resumes_all_logs() {
 
     // There is no wait: the search itself fetches the calls that were just made on the other nodes.
     let search = SearchRequest { action: "KeyService.GetKey".into(), ..Default::default() };
-    let page = node(survivor).audit().search(search.clone()).await.expect("searches");
+    let is_complete =
+        |page: &SearchResponse| page.records.len() == 6 && page.gaps.is_empty() && page.unreachable_nodes.is_empty();
+    let page = assert_search(node(survivor), &search, is_complete).await;
     let logs: BTreeSet<&str> = page.records.iter().map(|record| record.log.as_str()).collect();
-    assert_eq!((page.records.len(), Vec::from_iter(logs)), (6, vec!["node-1", "node-2", "node-3"]));
-    assert!(page.gaps.is_empty() && page.unreachable_nodes.is_empty(), "{page:?}");
+    assert_eq!(Vec::from_iter(logs), ["node-1", "node-2", "node-3"]);
     assert!(page.records.iter().all(|record| record.source.starts_with("127.") && record.front_end == "grpc"));
 
     let changes = SearchRequest { action: "KeyService.CreateKey".into(), ..Default::default() };
-    let changes = node(survivor).audit().search(changes).await.expect("searches").records;
+    let has_change = |page: &SearchResponse| page.records.iter().any(|record| record.log == "cluster");
+    let changes = assert_search(node(survivor), &changes, has_change).await.records;
     let change = changes.iter().find(|record| record.log == "cluster").expect("the change should be recorded");
     let credential = format!("key:{:.16}", hex::encode(crypto::hash::sha256(&cluster.operator_spki())));
     for record in page.records.iter().chain([change]) {
@@ -71,8 +74,7 @@ async fn one_node_searches_and_resumes_all_logs() {
     while seen.len() < 7 {
         seen.extend(next_message(&mut second_stream).await.record);
     }
-    let page = node(survivor).audit().search(search).await.expect("searches");
-    assert_eq!(page.unreachable_nodes, [stopped as u64 + 1]);
+    let page = assert_search(node(survivor), &search, |page| page.unreachable_nodes == [stopped as u64 + 1]).await;
     assert_eq!(page.records.len(), 7, "the stopped node's records should still be found");
     assert_eq!(positions(&seen), positions(&page.records));
     drop(second_stream);
@@ -81,8 +83,7 @@ async fn one_node_searches_and_resumes_all_logs() {
     let request = UpdateSecuritySettingsRequest { deferred_audit_sync: Some(true), ..Default::default() };
     node(survivor).security().update_settings(request).await.expect("defers syncs");
     get_key(node(survivor), KEY).await;
-    let search = SearchRequest { action: "KeyService.GetKey".into(), ..Default::default() };
-    assert_eq!(node(survivor).audit().search(search.clone()).await.expect("searches").records.len(), 8);
+    assert_search(node(survivor), &search, |page| page.records.len() == 8).await;
     assert!(cluster.metrics(survivor).await.contains("chancery_audit_sync_deferred 1"));
 
     // A node that finds the marker of another boot reports a gap, and a node that stopped cleanly does not.
@@ -188,6 +189,24 @@ async fn namespace_auditor_sees_only_its_namespace() {
 pub(crate) async fn create_key(client: &Client, parent: &str) {
     let request = kms::CreateKeyRequest { parent: parent.into(), key_id: "orders".into(), ..Default::default() };
     client.keys().create(request).await.expect("creates");
+}
+
+/// Asserts that a search returns the expected page. A search waits only a second for the newest records, so one that
+/// took longer is repeated.
+async fn assert_search(
+    client: &Client,
+    request: &SearchRequest,
+    is_expected: impl Fn(&SearchResponse) -> bool,
+) -> SearchResponse {
+    let started = Instant::now();
+    loop {
+        let sent = Instant::now();
+        let page = client.audit().search(request.clone()).await.expect("searches");
+        if is_expected(&page) {
+            return page;
+        }
+        assert!(sent.elapsed() >= Duration::from_secs(1) && started.elapsed() < WAIT_TIMEOUT, "{page:?}");
+    }
 }
 
 async fn grant_encrypter(admin: &Client, scope: &str) {

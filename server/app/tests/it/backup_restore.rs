@@ -179,7 +179,7 @@ pub(crate) async fn restore(options: RestoreOptions) -> Result<RestoreOutcome, B
 async fn lost_cluster_is_restored_from_backup() {
     let (identity, dir) = (Identity::generate(), tempfile::tempdir().expect("create temp dir"));
     let mut lost = Cluster::form_with_backups(3, backup_settings(&identity, None)).await;
-    let client = lost.client().await;
+    let client = lost.node_client(0).await;
     create_key(&client, "orders").await;
     let old_ciphertext = encrypt(&client, b"under version 1").await;
     let destroyed_ciphertext = destroyed_key_ciphertext(&client).await;

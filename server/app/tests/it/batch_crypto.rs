@@ -282,7 +282,7 @@ async fn remaining_quota_goes_to_first_items() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn batches_trigger_rotation_at_usage_limit() {
     let cluster = Cluster::form(3).await;
-    let client = cluster.client().await;
+    let client = cluster.node_client(0).await;
     let limit = Some(kms::UsageLimits { uses: 1_000, bytes: 0 });
     let (parent, key_id) = (PARENT.to_owned(), "orders".to_owned());
     let create_request =

@@ -64,7 +64,6 @@ async fn drain_completes_and_is_audited_after_disconnect() {
     let client = cluster.client().await;
     let status = async || client.cluster().status(wire::GetStatusRequest {}).await.expect("should respond");
     for _ in 0..4 {
-        wait_until("a leader to be elected", || async { status().await.leader != 0 }).await;
         let leader = cluster.leader().await;
         let node = cluster.channel(leader);
         node.unary(wire::WhoAmIRequest {}).await.expect("connect to the leader");

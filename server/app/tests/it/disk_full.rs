@@ -72,14 +72,17 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
     let disk = SmallDisk::new(320);
     let dir = tempfile::tempdir_in(disk.path()).expect("create temp dir");
     let mut cluster = Cluster::form_in_dir(dir, 1, SealKind::File).await;
-    let client = cluster.short_deadline_client().await;
+    // The short deadline is for the calls that are retried until it ends.
+    let (client, short_deadline) = (cluster.client().await, cluster.short_deadline_client().await);
     for key in ["orders", "stolen", "leaked"] {
         create_key(&client, key).await.expect("creates");
     }
 
     disk.fill_until_free(40 * MIB);
-    wait_until("writes to be refused", || async { create_key(&client, "more").await == Err(Some(Reason::DiskFull)) })
-        .await;
+    wait_until("writes to be refused", || async {
+        create_key(&short_deadline, "more").await == Err(Some(Reason::DiskFull))
+    })
+    .await;
     encrypt(&client, "orders").await.expect("encryption should keep working");
     let disable = kms::DisableKeyRequest { name: "namespaces/default/keys/stolen".into(), ..Default::default() };
     client.keys().disable(disable).await.expect("a revocation should succeed even when space is low");
@@ -89,7 +92,7 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
     disk.fill_until_free(0);
     let mut served = 0;
     let refusal_reason = loop {
-        match encrypt(&client, "orders").await {
+        match encrypt(&short_deadline, "orders").await {
             Ok(()) => served += 1,
             Err(reason) => break reason,
         }
@@ -103,7 +106,7 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
     // When the admins' part is used up too, the node gives up its lease.
     let get = kms::GetKeyRequest { name: "namespaces/default/keys/orders".into() };
     disk.fill_until_free(0);
-    while client.keys().get(get.clone()).await.is_ok() {
+    while short_deadline.keys().get(get.clone()).await.is_ok() {
         served += 1;
         assert!(served < 100_000, "the reserve should run out");
         if served % 500 == 0 {

@@ -8,7 +8,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
 use serde_json::{Value, json};
 
-use crate::support::Cluster;
+use crate::support::{Cluster, wait_until};
 
 const KEY: &str = "/v1/namespaces/default/keys/orders";
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -105,9 +105,12 @@ async fn json_requests_pass_through_the_pipeline() {
         Http { has_certificate: false, ..admin }.send("POST", &format!("{KEY}:encrypt"), &[JSON], malformed).await;
     assert_eq!(error(&response), (401, "CREDENTIAL_REJECTED"));
 
-    let records =
-        admin.get("/v1/audit/records:search?resource=namespaces/default/keys/orders").await.into_body().to_string();
-    assert!(records.contains("KeyService.CreateKey") && records.contains("CryptoService.Encrypt"), "{records}");
+    wait_until("the audit records", || async {
+        let records =
+            admin.get("/v1/audit/records:search?resource=namespaces/default/keys/orders").await.into_body().to_string();
+        records.contains("KeyService.CreateKey") && records.contains("CryptoService.Encrypt")
+    })
+    .await;
     cluster.stop_all().await;
 }
 

@@ -194,6 +194,8 @@ async fn signatures_verify_on_any_node_and_are_audited() {
     );
     for round in 1..=3_u32 {
         for (index, node) in nodes.iter().enumerate() {
+            // A rotation is not fenced, so a follower could still use the previous version.
+            let node = node.with_min_index(leader.last_index().expect("a write should return an index token"));
             let signed = node.crypto().sign(sign_request(&signing_key, b"a release")).await.expect("signs");
             let mac =
                 kms::GenerateMacRequest { name: mac_key.clone(), message: b"a cookie".to_vec(), ..Default::default() };
@@ -220,9 +222,12 @@ async fn signatures_verify_on_any_node_and_are_audited() {
     assert_eq!(reason(leader.crypto().verify(unknown).await), Err(Some(Reason::NotFound)));
 
     let search = audit::SearchRequest { resource: signing_key.clone(), page_size: 100, ..Default::default() };
-    let records = leader.audit().search(search).await.expect("searches").records;
-    assert_eq!(records.iter().filter(|record| record.action == "CryptoService.Sign").count(), 9);
-    assert!(!format!("{records:?}").contains("a release"), "audit records should not contain the signed message");
+    wait_until("the audit records of nine signatures", || async {
+        let records = leader.audit().search(search.clone()).await.expect("searches").records;
+        assert!(!format!("{records:?}").contains("a release"), "audit records should not contain the signed message");
+        records.iter().filter(|record| record.action == "CryptoService.Sign" && record.outcome == "allow").count() == 9
+    })
+    .await;
     cluster.stop_all().await;
 }
 

@@ -49,7 +49,7 @@ fn destroy_request(name: &str, version: u32) -> kms::DestroyKeyRequest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn scheduled_destruction_blocks_use_and_is_reversible() {
     let cluster = Cluster::form(3).await;
-    let client = cluster.client().await;
+    let client = cluster.node_client(0).await;
     let parent = create_namespace(&client, "pay").await;
     let name = create_key(&client, &parent, "cards", 3_600).await;
     let ciphertext = encrypt(&client, &name).await.expect("encrypts").ciphertext;
@@ -211,7 +211,7 @@ async fn closed_or_destroyed_namespace_is_unusable_everywhere() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn pre_active_and_min_version_restrict_use() {
     let cluster = Cluster::form(3).await;
-    let client = cluster.client().await;
+    let client = cluster.node_client(0).await;
     let name = create_key_with(&client, "releases", kms::Algorithm::Ed25519).await.name;
     let sign = |version| kms::SignRequest { name: name.clone(), version, message: b"m".to_vec(), ..Default::default() };
     let first = client.crypto().sign(sign(0)).await.expect("signs").signature;

@@ -29,11 +29,12 @@ async fn activity_counts(client: &Client, name: &str, version: u32) -> [u64; 4] 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn uses_are_counted_once_despite_node_crash() {
     let mut cluster = Cluster::form(3).await;
-    let client = cluster.client().await;
+    let leader = cluster.leader().await;
+    let client = cluster.node_client(leader).await;
     let name = client.keys().create(create_request("orders")).await.expect("creates").name;
     let first = encrypt(&client, &name).await;
     client.keys().rotate(kms::RotateKeyRequest { name: name.clone(), ..Default::default() }).await.expect("rotates");
-    let victim = (cluster.leader().await + 1) % 3;
+    let victim = (leader + 1) % 3;
     for node in [0, 1, 2] {
         let node = cluster.node_client(node).await;
         for _ in 0..5 {

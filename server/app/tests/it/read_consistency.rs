@@ -64,7 +64,7 @@ async fn index_token_gives_read_your_writes() {
 async fn isolated_node_serves_stale_reads_until_lease_expires() {
     const LEASE: Duration = Duration::from_secs(10);
     let mut cluster = Cluster::form_with_lease(3, LEASE).await;
-    let client = cluster.client().await;
+    let client = cluster.node_client(0).await;
     create_key(&client, "orders").await;
     let isolated = cluster.short_deadline_node_client(0).await;
     assert_eq!(isolated.staleness(), None);

@@ -178,10 +178,14 @@ async fn entry_update_honors_mask_and_expiry() {
 
     let mut watch = AgentWatch::open(&agent).await;
     assert_eq!(watch.entries.len(), 1);
-    let expiry = now().after(types::Millis::from_secs(2));
-    let expire_time =
-        Some(prost_types::Timestamp { seconds: i64::try_from(expiry.as_unix_seconds()).expect("fits"), nanos: 0 });
-    update(ca::Entry { expire_time, ..name_only() }, &["expire_time"]).await.expect("set expiry time");
+    // After a stall, the time is already in the past, and is refused.
+    wait_until("the expiry time to be set", || async {
+        let expiry = now().after(types::Millis::from_secs(2));
+        let expire_time =
+            Some(prost_types::Timestamp { seconds: i64::try_from(expiry.as_unix_seconds()).expect("fits"), nanos: 0 });
+        update(ca::Entry { expire_time, ..name_only() }, &["expire_time"]).await.is_ok()
+    })
+    .await;
     // The entry is removed from the agent when it expires.
     while !watch.entries.is_empty() {
         watch.next().await;

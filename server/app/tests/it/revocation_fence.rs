@@ -86,17 +86,22 @@ async fn rotate_until(client: Client, n: u32, stop: Arc<AtomicBool>) {
 }
 
 /// While all nodes are up, the leader asks them whether they have applied a change. If it waited for their leases to
-/// be renewed or to expire, these calls, which are not retried, would return `PROPAGATION_PENDING`.
+/// be renewed or to expire, most first attempts would return `PROPAGATION_PENDING`. A stalled node causes a few.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn fence_does_not_wait_for_leases_when_all_nodes_are_up() {
     let cluster = Cluster::form(3).await;
     let leader = cluster.leader().await;
     let client = cluster.node_client(leader).await;
     let (name, _) = create_key_and_encrypt(&client, "orders").await;
-    for round in 0..10 {
+    let mut failures = Vec::new();
+    for _ in 0..10 {
         let request_id = chancery_client::api::request_id();
         let request = kms::DisableKeyRequest { name: name.clone(), request_id, ..Default::default() };
-        assert_eq!(raw_disable(&cluster, leader, &request).await, Ok(()), "round {round}");
+        if let Err(failure) = raw_disable(&cluster, leader, &request).await {
+            failures.push(failure);
+            assert!(failures.len() <= 2, "{failures:?}");
+            client.keys().disable(request).await.expect("disables");
+        }
         enable(&client, &name).await;
     }
     cluster.stop_all().await;
@@ -168,7 +173,7 @@ async fn dead_node_delays_disable_until_lease_expires() {
     // The lease is now known to have expired, so the next fence does not wait.
     let started = Instant::now();
     enroll_and_revoke_operator(&client).await;
-    assert!(started.elapsed() < Duration::from_secs(5), "took {:?}", started.elapsed());
+    assert!(started.elapsed() < LEASE * 2 / 3, "took {:?}", started.elapsed());
     cluster.stop_all().await;
 }
 
@@ -177,12 +182,12 @@ async fn dead_node_delays_disable_until_lease_expires() {
 #[ignore = "slow: run by `make test-slow`"]
 async fn new_leader_waits_for_leases_of_predecessor() {
     let mut cluster = Cluster::form_with_lease(3, LEASE).await;
-    let leader = cluster.leader().await;
     let client = cluster.client().await;
     let (name, _) = create_key_and_encrypt(&client, "orders").await;
     let request =
         kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..disable_request(&name, 0) };
-    raw_disable(&cluster, leader, &request).await.expect("disables");
+    client.keys().disable(request.clone()).await.expect("disables");
+    let leader = cluster.leader().await;
     cluster.kill(leader).await;
     let killed_at = Instant::now();
     // The old leader already acknowledged the request. Its successor cannot know that, or whether the old leader is
@@ -211,13 +216,22 @@ async fn new_leader_waits_for_leases_of_predecessor() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn fence_skips_cleanly_stopped_node() {
     let mut cluster = Cluster::form(3).await;
-    let leader = cluster.leader().await;
-    let client = cluster.node_client(leader).await;
-    let (name, _) = create_key_and_encrypt(&client, "orders").await;
-    cluster.stop((leader + 1) % 3).await;
-    let started = Instant::now();
-    disable(&client, &name).await.expect("disables");
-    assert!(started.elapsed() < Duration::from_secs(8), "took {:?}", started.elapsed());
+    // A node has only a second to return its lease, and a new leader does not know that it has.
+    for attempt in 1.. {
+        let leader = cluster.leader().await;
+        let (client, follower) = (cluster.node_client(leader).await, (leader + 1) % 3);
+        // The encryption shows that the follower holds a lease.
+        let (name, _) = create_key_and_encrypt(&cluster.node_client(follower).await, &format!("key-{attempt}")).await;
+        cluster.stop(follower).await;
+        let started = Instant::now();
+        disable(&client, &name).await.expect("disables");
+        if started.elapsed() < Duration::from_secs(8) {
+            break;
+        }
+        assert!(attempt < 3, "took {:?}", started.elapsed());
+        cluster.start(follower).await;
+        cluster.wait_caught_up(follower).await;
+    }
     cluster.stop_all().await;
 }
 

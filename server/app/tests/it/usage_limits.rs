@@ -47,7 +47,7 @@ async fn exhaust(client: Client, name: String) -> (u64, Option<Reason>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn nodes_share_usage_limit_until_rotation() {
     let cluster = Cluster::form(3).await;
-    let client = cluster.client().await;
+    let client = cluster.node_client(0).await;
     let clients = cluster.node_clients().await;
     let name = create_key(
         &client,
@@ -124,8 +124,11 @@ async fn key_rotates_by_usage_count_and_records_cause() {
     let history: Vec<_> = versions.iter().map(|row| (row.version, row.cause())).collect();
     assert_eq!(history, [(2, kms::RotationCause::Count), (1, kms::RotationCause::Created)]);
     assert!(versions[1].usage.is_some_and(|usage| usage.uses >= 1_000), "{versions:?}");
-    let leader = cluster.leader().await;
-    assert!(cluster.metrics(leader).await.contains("chancery_rotations_total{cause=\"COUNT\"} 1"));
+    wait_until("the leader of that time to count the rotation", || async {
+        let metrics = futures::future::join_all((0..3).map(|node| cluster.metrics(node))).await;
+        metrics.concat().contains("chancery_rotations_total{cause=\"COUNT\"} 1")
+    })
+    .await;
 
     // A disabled key does not rotate, and the forecast gives the reason.
     client.keys().disable(kms::DisableKeyRequest { name: name.clone(), ..Default::default() }).await.expect("disables");

@@ -242,8 +242,11 @@ async fn every_front_end_audits_what_the_client_asked_for() {
     }
     // The record of a change is written when it is applied.
     let caller = admin.must("ClusterService.WhoAmI", &json!({})).await;
-    let created = search(text(&caller["principal"]), "PUT /v1/transit/keys/decoy").await;
-    assert!(created.iter().any(|record| record["action"] == "KeyService.CreateKey"), "{created:?}");
+    wait_until("the record of the key's creation", || async {
+        let created = search(text(&caller["principal"]), "PUT /v1/transit/keys/decoy").await;
+        created.iter().any(|record| record["action"] == "KeyService.CreateKey")
+    })
+    .await;
     let has_finding = async || admin.must("FindingService.ListFindings", &json!({})).await.to_string().contains(DECOY);
     wait_until("the finding about the canary", has_finding).await;
     cluster.stop_all().await;

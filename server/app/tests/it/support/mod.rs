@@ -25,6 +25,7 @@ use server::config::{ArchiveSettings, AuditConfig, BackupSettings, SealKind, Sin
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
+use transport::private_file::FileLock;
 use transport::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier, unix_channel};
 use types::{ClusterId, LimitValues, NodeId, Reason, SpkiHash, Time};
 
@@ -320,6 +321,9 @@ impl Cluster {
     }
 
     /// Returns a client for all nodes, authenticated as the initial operator.
+    ///
+    /// It repeats a slow call on another node, after as little as 30 ms. Use [`Self::node_client`] to count the uses of
+    /// a key, or to use a key right after a change that is not fenced, such as a rotation.
     pub(crate) async fn client(&self) -> Client {
         self.operator_client(&(0..self.nodes.len()).collect::<Vec<_>>()).await
     }
@@ -562,10 +566,15 @@ impl Cluster {
         }
     }
 
-    /// Returns the index of the current leader.
+    /// Waits until there is a leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
-        let status = self.client().await.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
-        usize::try_from(status.leader).expect("small") - 1
+        let (client, leader) = (self.client().await, std::sync::OnceLock::new());
+        wait_until("a leader", || async {
+            let status = client.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
+            status.leader != 0 && leader.set(status.leader).is_ok()
+        })
+        .await;
+        usize::try_from(leader.into_inner().expect("is set")).expect("small") - 1
     }
 
     /// Returns the HTTP response from a node's metrics endpoint.
@@ -625,6 +634,10 @@ impl Cluster {
     pub(crate) async fn release(&mut self, index: usize) {
         self.nodes[index].kill();
         self.wait_for_free_ports(index).await;
+        // A write on a blocking thread can hold the lock for longer than the ports.
+        let lock = self.nodes[index].dir.join("lock");
+        let is_unlocked = async || !matches!(FileLock::try_acquire(&lock), Ok(None));
+        wait_until("the stopped node's data directory to be unlocked", is_unlocked).await;
     }
 
     /// Waits until a node's ports are free. Its old runtime shuts down in the background and holds them until then.

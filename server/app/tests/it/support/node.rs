@@ -111,6 +111,8 @@ impl Node {
         }
         let mut resolved = Config::resolve(settings).expect("complete");
         resolved.drain_period = 2 * super::WAIT_TIMEOUT;
+        // A slow sync on a busy machine must not count as a hung disk, which refuses calls and moves the leader.
+        resolved.raft.disk_timeout = super::WAIT_TIMEOUT;
         resolved.limits.extend(self.limits.clone());
         (self.configure_audit)(&mut resolved.audit);
         Config { join_as_learner: self.learner, versions: self.versions, ..resolved }

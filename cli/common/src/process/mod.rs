@@ -1,6 +1,5 @@
 //! Protects this process, and runs child programs.
 
-#[cfg(target_os = "linux")]
 pub mod child;
 pub mod private_memory;
 

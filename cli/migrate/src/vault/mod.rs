@@ -134,7 +134,6 @@ struct Migration {
 /// Runs a `migrate vault` subcommand.
 pub(super) async fn run(command: VaultCommand, context: &Context) -> Result<(), Failure> {
     // Keys pass through this process's memory.
-    #[cfg(target_os = "linux")]
     cli_common::process::private_memory::protect()?;
     let (migration, report);
     match command {

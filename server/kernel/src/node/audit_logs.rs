@@ -121,7 +121,8 @@ pub fn unexpected_gaps(unsealed: &UnsealedNode, state: &State) -> Vec<Gap> {
 
 /// What [`catch_up`] could not get.
 pub struct CatchUpReport {
-    /// The peers that did not commit their heads.
+    /// The nodes whose newest records may be missing: peers whose new heads this node has not seen, and this node itself
+    /// if its cluster log is behind.
     pub unreachable: Vec<NodeId>,
     /// The [`gaps`] up to the heads that were committed.
     pub gaps: Vec<Gap>,
@@ -139,22 +140,24 @@ pub async fn catch_up(unsealed: &UnsealedNode) -> CatchUpReport {
         matches!(timeout(CATCH_UP_STEP_TIMEOUT, peer.commit_audit_head(CommitAuditHeadRequest {})).await, Ok(Ok(_)))
     };
     let committed = join_all(nodes.iter().copied().map(commit)).await;
-    let mut state = unsealed.state();
+    let fresh = timeout(CATCH_UP_STEP_TIMEOUT, unsealed.fresh_state()).await.ok().and_then(Result::ok);
+    let (is_fresh, state) = (fresh.is_some(), fresh.unwrap_or_else(|| unsealed.state()));
+    let (heads, cluster_size) = (state.audit_heads(), state.cluster_audit_head().size);
     let copy_all = async {
-        state = unsealed.fresh_state().await.unwrap_or_else(|_| unsealed.state());
-        let heads = state.audit_heads();
         let copies = heads.iter().filter(|head| head.log != LogName::Cluster && keeps(unsealed, &state, head.log));
         join_all(copies.map(|head| extend_copy(unsealed, head, Accept::Proven))).await;
         // This node writes the cluster log itself, a few milliseconds after it applies an entry.
         if let Some(mut local) = unsealed.audit.subscribe(LogName::Cluster) {
-            let _ = local.wait_for(|local| local.size() >= state.cluster_audit_head().size).await;
+            let _ = local.wait_for(|local| local.size() >= cluster_size).await;
         }
     };
     if timeout(CATCH_UP_STEP_TIMEOUT, copy_all).await.is_err() {
-        let lagging = state.audit_heads().into_iter().filter(|head| local_head(unsealed, head.log).size < head.size);
+        let lagging = heads.iter().filter(|head| local_head(unsealed, head.log).size < head.size);
         lagging.filter(|head| head.log != LogName::Cluster).for_each(|head| mark_behind(unsealed, head.log));
     }
-    let failed = nodes.into_iter().zip(committed).filter(|(node, committed)| !committed && *node != unsealed.node);
+    let has_cluster_log = local_head(unsealed, LogName::Cluster).size >= cluster_size;
+    let is_current = |node, committed| if node == unsealed.node { has_cluster_log } else { committed && is_fresh };
+    let failed = nodes.into_iter().zip(committed).filter(|(node, committed)| !is_current(*node, *committed));
     // An older state would omit the newest gaps, and a newer one has records that are not copied yet.
     CatchUpReport { unreachable: failed.map(|(node, _)| node).collect(), gaps: gaps(unsealed, &state) }
 }

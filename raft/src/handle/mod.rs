@@ -14,7 +14,6 @@ use daemon::{DiskWrites, Supervisor};
 use openraft::errors::{ClientWriteError, ForwardReason, LinearizableReadError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use proto::raft::v1 as wire;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -111,8 +110,11 @@ impl<M: Machine> RaftHandle<M> {
     ) -> Result<Self, OpenError> {
         let fatal_error = |error: std::io::Error| OpenError::Fatal(error.to_string());
         let runtime = DedicatedRuntime::start("raft").map_err(fatal_error)?;
+        // A new leader must connect to its peers even if their clients overload them, so handshakes cannot run on the
+        // caller's runtime. On Raft's runtime, unauthenticated clients could use them to delay heartbeats.
+        let handshake_runtime = DedicatedRuntime::start("peer-handshake").map_err(fatal_error)?;
         // The future is large, and an unoptimized build has copies of it in the stack frame of every caller.
-        let start = Box::pin(Self::start(config, machine, cipher, peer_config, Handle::current()));
+        let start = Box::pin(Self::start(config, machine, cipher, peer_config, handshake_runtime));
         let inner = runtime.run(start).await.map_err(fatal_error)??;
         Ok(Self { inner: Arc::new(inner), runtime: Arc::new(runtime) })
     }
@@ -122,7 +124,7 @@ impl<M: Machine> RaftHandle<M> {
         machine: M,
         cipher: Arc<dyn RecordCipher>,
         peer_config: PeerPortConfig,
-        caller_runtime: Handle,
+        handshake_runtime: DedicatedRuntime,
     ) -> Result<Inner<M>, OpenError> {
         let settings = config.to_openraft().map_err(|error| OpenError::Config(error.to_string()))?;
         let local_node = LocalNode { cluster: config.cluster, node: config.node };
@@ -153,7 +155,7 @@ impl<M: Machine> RaftHandle<M> {
         // owner of this handle watches.
         let supervisor = Supervisor::new(stop.clone());
         let peer_server =
-            serve(&raft, local_node, &snapshots, &disk_monitor, peer_config, caller_runtime, stop.clone());
+            serve(&raft, local_node, &snapshots, &disk_monitor, peer_config, handshake_runtime, stop.clone());
         let peer_server = tokio::spawn(supervisor.supervise("peer listener", peer_server));
         let erasure = Arc::<ErasureTracker>::default();
         let maintenance = Maintenance {
@@ -542,7 +544,7 @@ fn serve<M: Machine>(
     snapshots: &SnapshotStore,
     disk_monitor: &DiskMonitor,
     peer_config: PeerPortConfig,
-    handshake_runtime: Handle,
+    handshake_runtime: DedicatedRuntime,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + Send + use<M> {
     let PeerPortConfig {
@@ -566,8 +568,8 @@ fn serve<M: Machine>(
     };
     let routes = routes.add_service(service.into_server());
     async move {
-        let result =
-            serve_peers(listener, server_tls, spki_hasher, routes, handshake_runtime, stop.cancelled_owned()).await;
+        let handshakes = handshake_runtime.handle();
+        let result = serve_peers(listener, server_tls, spki_hasher, routes, handshakes, stop.cancelled_owned()).await;
         if let Err(error) = result {
             tracing::error!(%error, "the peer port stopped serving");
         }

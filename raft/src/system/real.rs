@@ -37,6 +37,10 @@ impl DedicatedRuntime {
         Ok(Self { handle, shutdown })
     }
 
+    pub(crate) fn handle(&self) -> tokio::runtime::Handle {
+        self.handle.clone()
+    }
+
     /// Runs `work`, and any tasks that it spawns, on this runtime.
     pub(crate) async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
         AbortOnDropHandle::new(self.handle.spawn(work)).await.map_err(io::Error::other)

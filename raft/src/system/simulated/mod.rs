@@ -31,11 +31,15 @@ pub(crate) struct Runtime(Tokio);
 
 /// Replaces the dedicated runtime. Futures run in the task that awaits them.
 #[derive(Debug)]
-pub(crate) struct DedicatedRuntime;
+pub(crate) struct DedicatedRuntime(tokio::runtime::Handle);
 
 impl DedicatedRuntime {
     pub(crate) fn start(_: &str) -> io::Result<Self> {
-        Ok(Self)
+        Ok(Self(tokio::runtime::Handle::current()))
+    }
+
+    pub(crate) fn handle(&self) -> tokio::runtime::Handle {
+        self.0.clone()
     }
 
     pub(crate) async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> io::Result<T> {

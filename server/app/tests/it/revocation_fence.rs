@@ -6,6 +6,7 @@
     reason = "tests panic if setup fails, and print their measurements"
 )]
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -111,7 +112,12 @@ async fn fence_does_not_wait_for_leases_when_all_nodes_are_up() {
 #[ignore = "slow: run by `make test-slow`"]
 async fn overloaded_nodes_keep_their_leases() {
     let lease = types::limits::NODE_LEASE_MIN.to_std();
-    let cluster = Cluster::form_with_lease(3, lease).await;
+    let mut cluster = Cluster::form_with_lease(3, lease).await;
+    // A new voter may still lack its certificates, and the tasks that get them would wait behind the backlog.
+    for node in 0..3 {
+        wait_until_ready_after(&cluster, node, Instant::now()).await;
+    }
+    let leader = cluster.leader().await;
     // For 90 seconds, a task that another thread wakes would wait behind these. The health port still answers.
     let mut backlog = tokio::task::JoinSet::new();
     let last_tasks = [0, 1, 2].map(|node| {
@@ -123,13 +129,36 @@ async fn overloaded_nodes_keep_their_leases() {
     });
     let old_leases_expire = Instant::now() + lease;
     for (node, last_task) in last_tasks.iter().enumerate() {
-        let is_ready = async || cluster.get_from_health_port(node, "/readyz").await.starts_with("HTTP/1.1 200");
-        let has_renewed = async || Instant::now() > old_leases_expire && is_ready().await;
-        wait_until("the node to renew its lease", has_renewed).await;
-        assert!(!last_task.is_finished(), "node {} renewed its lease only after the backlog", node + 1);
+        let refusals = wait_until_ready_after(&cluster, node, old_leases_expire).await;
+        assert!(!last_task.is_finished(), "node {} was ready only after the backlog: {refusals:?}", node + 1);
+    }
+    // The next leader needs a new connection to replicate its log.
+    cluster.kill(leader).await;
+    let old_leases_expire = Instant::now() + lease;
+    for (node, last_task) in last_tasks.iter().enumerate().filter(|(node, _)| *node != leader) {
+        let refusals = wait_until_ready_after(&cluster, node, old_leases_expire).await;
+        assert!(!last_task.is_finished(), "node {} failed over only after the backlog: {refusals:?}", node + 1);
     }
     backlog.shutdown().await;
     cluster.stop_all().await;
+}
+
+/// Waits until a node is ready at some time after `earliest`. Returns the reasons that it gave for not being ready.
+async fn wait_until_ready_after(cluster: &Cluster, node: usize, earliest: Instant) -> BTreeSet<String> {
+    let (refusals, received) = std::sync::mpsc::channel();
+    wait_until("the node to be ready", || async {
+        if Instant::now() < earliest {
+            return false;
+        }
+        let response = cluster.get_from_health_port(node, "/readyz").await;
+        let is_ready = response.starts_with("HTTP/1.1 200");
+        if !is_ready {
+            refusals.send(response.lines().next_back().unwrap_or_default().to_owned()).expect("sends");
+        }
+        is_ready
+    })
+    .await;
+    received.try_iter().collect()
 }
 
 /// After a follower crashes, a disable is not acknowledged until any lease that the follower may hold has expired.

@@ -31,7 +31,6 @@ struct Steps {
     rollback: RollbackCheck,
     report: NodeReporter,
     clock_skew: ClockSkewCheck,
-    authn_failures: AuthnFailureFlush,
 }
 
 /// Runs until the node is sealed or stopped, and stops the node if Raft fails.
@@ -42,6 +41,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>, members: w
     tokio::select! {
         () = unsealed.stop.cancelled() => {}
         () = reconcile_loop(&node, &unsealed, members) => {}
+        () = flush_authn_failures(&node, &unsealed) => {}
         reason = wait_for_raft_failure(&unsealed) => {
             tracing::error!(reason, "this node's Raft log has failed; stopping because it can no longer acknowledge writes");
             node.stop.cancel();
@@ -77,7 +77,16 @@ async fn reconcile_loop(node: &Arc<Node>, unsealed: &UnsealedNode, mut members: 
             OwnLog::RolledBack => return,
         }
         steps.clock_skew.reconcile(node, unsealed).await;
-        steps.authn_failures.reconcile(node, unsealed).await;
+    }
+}
+
+/// Runs beside the other steps, because audit records queue behind those of clients, and a lease renewal must not.
+async fn flush_authn_failures(node: &Node, unsealed: &UnsealedNode) {
+    let mut flush = AuthnFailureFlush::default();
+    while unsealed.stop.run_until_cancelled(tokio::time::sleep(TICK_INTERVAL)).await.is_some() {
+        if unsealed.state().is_initialized() && node.check_not_removed(unsealed).is_ok() {
+            flush.reconcile(node, unsealed).await;
+        }
     }
 }
 

@@ -27,7 +27,7 @@ impl AuthnFailureFlush {
             self.last_flush = Some(now);
             node.authn_failures.take(unsealed.now())
         };
-        // Write them together, because this loop also renews the lease.
+        // Write them together, so that they share a sync.
         let writes: Vec<_> = events.into_iter().map(|event| unsealed.record_audit(event)).collect();
         if let Some(refusal) = futures::future::join_all(writes).await.into_iter().find_map(Result::err) {
             tracing::warn!(%refusal, "failed to write authentication failures to the audit log");

@@ -34,6 +34,56 @@ fn status(response: &str) -> &str {
     between(response, "HTTP/1.1 ", ' ')
 }
 
+/// Posts an edit form until it has its version and its review, and returns the response to saving it.
+async fn edit(post: impl AsyncFn(&str, &str) -> String, kind: &str, fields: &str) -> String {
+    let (path, mut form) = (format!("resources/{kind}/edit"), fields.to_owned());
+    for hidden in ["version", "reviewed"] {
+        let page = post(&path, &form).await;
+        let value = between(&page, &format!(r#"name="{hidden}" value=""#), '"');
+        form = format!("{hidden}={value}&{form}");
+    }
+    post(&path, &form).await
+}
+
+/// Checks that a change was saved, or else that it was refused because of the session's limits.
+#[track_caller]
+fn assert_outcome(page: &str, is_allowed: bool) {
+    assert_eq!(status(page), if is_allowed { "303" } else { "403" }, "{page}");
+    assert_eq!(page.contains("login link cannot"), !is_allowed, "{page}");
+}
+
+/// Checks that a link's session can write entries and labels, except those that protect something from it.
+async fn check_entry_and_label_limits(admin: &JsonClient, post: impl AsyncFn(&str, &str) -> String) {
+    const NAMESPACE: &str = "namespaces/default";
+    let id = |path: &str| format!("spiffe://test.chancery/ns/default/{path}");
+    admin.grant(&id("deploy"), "deployer", "cluster").await;
+    admin.grant(&id("app"), "key-user", NAMESPACE).await;
+    admin.must("GroupService.CreateGroup", &json!({"groupId": "team", "members": [id("member/job")]})).await;
+    admin.grant("groups/team", "policy-admin", NAMESPACE).await;
+    for (path, selector, is_allowed) in [
+        ("app", "unix:uid:0", true),
+        ("deploy", "unix:uid:0", false),
+        ("member/job", "unix:uid:0", false),
+        ("{name}/job", "k8s:sa:{name}", false),
+    ] {
+        let fields = format!("name=/ns/default/{path}&agent=agents/-&selector={selector}");
+        assert_outcome(&post("identities/new", &fields).await, is_allowed);
+    }
+    assert_outcome(&edit(&post, "entries", "name=namespaces/default/entries/app&set-hint=first").await, true);
+    admin.grant(&id("app"), "entry-admin", NAMESPACE).await;
+    assert_outcome(&edit(&post, "entries", "name=namespaces/default/entries/app&set-hint=second").await, false);
+
+    let labels = |key: &str, labels: &str| format!("name={NAMESPACE}/keys/{key}&set-labels={labels}");
+    for (key, label, is_allowed) in [("plain", "frozen", true), ("watched", "sensitive", false)] {
+        let create = json!({"parent": NAMESPACE, "keyId": key, "labels": {label: "true"}});
+        admin.must("KeyService.CreateKey", &create).await;
+        assert_outcome(&edit(&post, "keys", &labels(key, "env:+dev")).await, is_allowed);
+    }
+    let policy = r#"forbid (principal, action == Action::"Encrypt", resource is Key) when { resource.hasTag("env") };"#;
+    admin.must("PolicyService.ApplyPolicies", &json!({"parent": NAMESPACE, "changes": {"set": {"p": policy}}})).await;
+    assert_outcome(&edit(&post, "keys", &labels("plain", "team:+pay")).await, false);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn login_link_starts_one_audited_session_on_every_node() {
     let cluster = Cluster::form(2).await;
@@ -98,6 +148,10 @@ async fn login_link_starts_one_audited_session_on_every_node() {
         assert_eq!(status(&page), "403", "{path}");
         assert!(page.contains("login link cannot") && page.contains("use the CLI"), "{path}");
     }
+    let post = async |path: &str, fields: &str| {
+        send(&cluster, leader, &format!("POST {home}{path}"), cookie, &format!("{csrf}&ns=default&{fields}")).await
+    };
+    Box::pin(check_entry_and_label_limits(&admin, post)).await;
     assert_eq!(status(&send(&cluster, follower, &logout, cookie, &csrf).await), "303");
     let ended = send(&cluster, leader, &overview, cookie, "").await;
     assert_eq!(between(&ended, "Location: ", '\r'), "/console/login");

@@ -16,7 +16,7 @@ use proto::rpc::ServerStreaming;
 use state::rows::{CertificateIssuer, CertificateIssuerSettings};
 use state::{CertificateIssuerCommand, Command, Reply, State};
 use types::limits::CRL_LIFETIME_DEFAULT;
-use types::{CertificateIssuerName, Reason, Refusal, ResourceKind};
+use types::{CertificateIssuerName, Millis, Reason, Refusal, ResourceKind};
 
 use crate::wire::pki::{issuer_summary, issuer_with_chains};
 use crate::{CaFeature, crls};
@@ -40,19 +40,8 @@ impl Mutation<CaFeature> for wire::UpdateCertificateIssuerRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let issuer = required(self.issuer.as_ref())?;
         let (name, row) = find(context.state, &issuer.name)?;
-        let (requested, mut settings) = (parse_settings(issuer)?, row.settings.clone());
         let paths = self.update_mask.as_ref().map_or(&[][..], |mask| mask.paths.as_slice());
-        let invalid_mask = || Refusal::invalid("`update_mask` must name `url`, `crl_lifetime` or both");
-        if !(1..=UPDATE_PATHS_MAX).contains(&paths.len()) {
-            return Err(invalid_mask());
-        }
-        for path in paths {
-            match path.as_str() {
-                "url" => settings.url.clone_from(&requested.url),
-                "crl_lifetime" => settings.crl_lifetime = requested.crl_lifetime,
-                _ => return Err(invalid_mask()),
-            }
-        }
+        let settings = update_settings(row.settings.clone(), issuer, paths)?;
         let command = Command::CertificateIssuer(CertificateIssuerCommand::Update { name, settings });
         context.require_etag(&issuer.etag, command)
     }
@@ -143,41 +132,79 @@ pub(super) fn describe(state: &State, name: &str) -> Result<wire::CertificateIss
 
 /// Parses the mutable settings. `apply` checks their limits.
 pub(super) fn parse_settings(issuer: &wire::CertificateIssuer) -> Result<CertificateIssuerSettings, Refusal> {
-    check_base_url(&issuer.url)?;
-    let crl_lifetime = issuer.crl_lifetime.as_ref().map(|lifetime| parse_duration("crl_lifetime", lifetime));
-    Ok(CertificateIssuerSettings {
-        url: (!issuer.url.is_empty()).then(|| issuer.url.trim_end_matches('/').to_owned()),
-        crl_lifetime: crl_lifetime.transpose()?.unwrap_or(CRL_LIFETIME_DEFAULT),
-    })
+    Ok(CertificateIssuerSettings { url: parse_base_url(&issuer.url)?, crl_lifetime: parse_crl_lifetime(issuer)? })
+}
+
+/// Replaces the settings that `paths` names, and reads no other field of `issuer`.
+fn update_settings(
+    mut settings: CertificateIssuerSettings,
+    issuer: &wire::CertificateIssuer,
+    paths: &[String],
+) -> Result<CertificateIssuerSettings, Refusal> {
+    let invalid_mask = || Refusal::invalid("`update_mask` must name `url`, `crl_lifetime` or both");
+    if !(1..=UPDATE_PATHS_MAX).contains(&paths.len()) {
+        return Err(invalid_mask());
+    }
+    for path in paths {
+        match path.as_str() {
+            "url" => settings.url = parse_base_url(&issuer.url)?,
+            "crl_lifetime" => settings.crl_lifetime = parse_crl_lifetime(issuer)?,
+            _ => return Err(invalid_mask()),
+        }
+    }
+    Ok(settings)
+}
+
+fn parse_crl_lifetime(issuer: &wire::CertificateIssuer) -> Result<Millis, Refusal> {
+    let lifetime = issuer.crl_lifetime.as_ref().map(|lifetime| parse_duration("crl_lifetime", lifetime));
+    Ok(lifetime.transpose()?.unwrap_or(CRL_LIFETIME_DEFAULT))
 }
 
 /// Refuses the URL of a CRL, an OCSP responder or a Vault mount. Any other path may be the prefix of a reverse proxy.
-fn check_base_url(url: &str) -> Result<(), Refusal> {
+fn parse_base_url(url: &str) -> Result<Option<String>, Refusal> {
     let is_endpoint = |segment: &str| {
-        matches!(segment, "v1" | "pki" | "crl" | "ocsp")
+        matches!(segment, "pki" | "crl" | "ocsp")
             || matches!(segment.rsplit_once('.'), Some((_, "crl" | "crt" | "pem" | "der")))
     };
+    let base = url.trim_end_matches('/');
     // The path follows the scheme, an empty segment and the host.
-    if url.split('/').skip(3).any(is_endpoint) {
+    let path: Vec<&str> = base.split('/').skip(3).collect();
+    if path.first() == Some(&"v1") || path.last().copied().is_some_and(is_endpoint) {
         return Err(Refusal::invalid(
             "the issuer's URL must be a base URL, to which Chancery appends paths such as `/pki/ISSUER/1.crl`: remove \
              the path, as in `http://pki.example.org`",
         ));
     }
-    Ok(())
+    Ok((!url.is_empty()).then(|| base.to_owned()))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::check_base_url;
+    use super::{parse_base_url, parse_settings, update_settings, wire};
+
+    #[test]
+    fn update_checks_only_the_fields_in_its_mask() {
+        let settings = parse_settings(&wire::CertificateIssuer::default()).expect("valid defaults");
+        let issuer = wire::CertificateIssuer { url: "http://example.org/ocsp".to_owned(), ..Default::default() };
+        for (path, is_accepted) in [("crl_lifetime", true), ("url", false)] {
+            assert_eq!(update_settings(settings.clone(), &issuer, &[path.to_owned()]).is_ok(), is_accepted, "{path}");
+        }
+    }
 
     #[test]
     fn url_of_an_endpoint_is_not_a_base_url() {
-        for url in ["", "http://pki", "https://crl.example.org:8200/", "http://example.org/chancery"] {
-            assert!(check_base_url(url).is_ok(), "{url}");
+        for url in [
+            "",
+            "http://pki",
+            "https://crl.example.org:8200/",
+            "http://example.org/chancery",
+            "http://example.org/pki/chancery",
+            "http://example.org/api/v1/ca/",
+        ] {
+            assert!(parse_base_url(url).is_ok(), "{url}");
         }
         for path in ["v1/pki_int/crl", "v1/pki_int", "pki/", "pki/corp/1.crl", "corp.crl", "ocsp"] {
-            assert!(check_base_url(&format!("https://example.org/{path}")).is_err(), "{path}");
+            assert!(parse_base_url(&format!("https://example.org/{path}")).is_err(), "{path}");
         }
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn plan(plan: &mut Plan<'_>, method: &Method) -> Option<String> {
                     provider here whenever they change.";
         item.advise(Urgency::BeforeSwitch, text);
     }
-    let Some(wanted) = wanted.or_else(|| own.clone()) else {
+    let Some(wanted) = wanted.or_else(|| own.clone().map(|own| with_required_issuer(own, &method.config))) else {
         item.action = Action::Skip;
         let text = format!(
             "Vault does not store the keys of these JWTs, so their roles move once you trust them: `chancery auth \
@@ -102,13 +102,23 @@ fn has_same_keys(provider: &IdentityProvider, wanted: &IdentityProvider) -> bool
         && (wanted.use_discovery || keys(provider) == keys(wanted))
 }
 
+/// Returns the `iss` claim that an auth method requires, if any.
+fn required_issuer(config: &Data) -> Option<&str> {
+    let issuer = if config.flag("disable_iss_validation") { "" } else { config.text("issuer") };
+    [config.text("bound_issuer"), issuer, config.text("oidc_discovery_url")].into_iter().find(|url| !url.is_empty())
+}
+
+/// Returns what a provider that the user created should be: Vault knows its issuer even without storing its keys.
+fn with_required_issuer(provider: IdentityProvider, config: &Data) -> IdentityProvider {
+    let url = required_issuer(config).unwrap_or(&provider.url).to_owned();
+    IdentityProvider { url, ..provider }
+}
+
 /// Converts the configuration of a JWT or Kubernetes auth method, if it has a source of keys that works here.
 fn to_provider(name: String, config: &Data) -> Option<IdentityProvider> {
-    let issuer = if config.flag("disable_iss_validation") { "" } else { config.text("issuer") };
     let discovery = config.text("oidc_discovery_url");
     // Like Vault without an issuer, the URL `*` accepts whatever the keys have signed.
-    let url = [config.text("bound_issuer"), issuer, discovery].into_iter().find(|url| !url.is_empty());
-    let url = url.unwrap_or("*").to_owned();
+    let url = required_issuer(config).unwrap_or("*").to_owned();
     if url.trim_end_matches('/') == discovery.trim_end_matches('/') {
         let ca_certificates = crypto::pki_file::certificates(config.text("oidc_discovery_ca_pem").as_bytes());
         let ca_certificates = ca_certificates.unwrap_or_default();
@@ -155,6 +165,22 @@ mod tests {
             let mut item = Item::new("auth-method", "auth/m", Action::Skip, "");
             advise_unenforced(&mut item, &Data(config));
             assert_eq!(item.advice.into_iter().map(|advice| advice.text).collect::<String>(), expected);
+        }
+    }
+
+    #[test]
+    fn issuer_is_compared_even_if_keys_cannot_be() {
+        for (config, url, is_accepted) in [
+            (json!({"jwks_url": "https://ci", "bound_issuer": "ci"}), "ci", true),
+            (json!({"jwks_url": "https://ci", "bound_issuer": "ci"}), "*", false),
+            (json!({"jwks_url": "https://ci", "bound_issuer": "ci"}), "other", false),
+            (json!({"jwks_url": "https://ci"}), "other", true),
+            (json!({"issuer": "k8s"}), "*", false),
+            (json!({"issuer": "k8s", "disable_iss_validation": true}), "*", true),
+        ] {
+            let own = IdentityProvider { url: url.to_owned(), ..IdentityProvider::default() };
+            let wanted = with_required_issuer(own.clone(), &Data(config));
+            assert_eq!(has_same_keys(&own, &wanted), is_accepted, "{url} instead of {}", wanted.url);
         }
     }
 

@@ -180,7 +180,8 @@ pub(super) fn target_version(state: &State, command: &Command) -> u64 {
 }
 
 /// Returns whether a proposal changes the external authorities or their access to the API. A sync's periodic report and
-/// its restart change only its progress and revision, on which no signature depends.
+/// its restart change only its progress and revision, on which no signature depends. A change of the sync's principal
+/// always uses an approval, which resets the signatures anyway.
 fn changes_external_trust(state: &State, proposal: &Proposal, leader_time: Time) -> bool {
     let trust = |state: &State| state.external_authorities().map(|row| (row.document.clone(), row.allows_api));
     let mut copy = state.clone();

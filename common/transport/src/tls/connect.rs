@@ -17,6 +17,8 @@ use rustix::net::sockopt;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::{TcpStream, UnixStream};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
@@ -24,6 +26,10 @@ use types::limits::HANDSHAKE_TIMEOUT;
 
 use crate::Address;
 use crate::ssh_agent::SshAgentError;
+
+/// How long the result of a connection attempt stays usable. A node closes a new connection that is silent for
+/// [`HANDSHAKE_TIMEOUT`].
+const ATTEMPT_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// How a connection notices that its node is gone. It is then closed, so that its calls fail over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -157,8 +163,33 @@ impl Connector {
 /// Fails if the address is not a valid URI authority, which [`Address`] rules out.
 pub fn channel(connector: Connector) -> Result<Channel, tonic::transport::Error> {
     let endpoint = Endpoint::from_shared(format!("http://{}", connector.address))?;
-    let endpoint = connector.keep_alive.configure_endpoint(endpoint).connect_timeout(HANDSHAKE_TIMEOUT.to_std());
-    Ok(endpoint.connect_with_connector_lazy(connector))
+    Ok(connector.keep_alive.configure_endpoint(endpoint).connect_with_connector_lazy(connector))
+}
+
+/// Runs a channel's connection `attempt` in a task, and repeats it if its result is outdated when it is needed.
+///
+/// A channel polls its connector only while a call is waiting. If that call is canceled, the handshake would stall,
+/// and its timeout would fail the next call, even if that comes much later and the node is healthy. `attempt` must
+/// have its own timeout, and the channel none.
+///
+/// # Errors
+/// Returns the error of the last attempt.
+pub async fn connect_in_task<T, F>(attempt: impl Fn() -> F) -> io::Result<T>
+where
+    T: Send + 'static,
+    F: Future<Output = io::Result<T>> + Send + 'static,
+{
+    // Dropping the set aborts the attempt.
+    let mut task = JoinSet::new();
+    loop {
+        let attempt = attempt();
+        task.spawn(async move { (attempt.await, Instant::now()) });
+        if let Some((result, finished)) = task.join_next().await.transpose()?
+            && finished.elapsed() < ATTEMPT_AGE_MAX
+        {
+            return result;
+        }
+    }
 }
 
 /// Creates a gRPC channel over a Unix socket. It connects once immediately, so a missing socket is reported here.
@@ -191,7 +222,10 @@ impl tower::Service<http::Uri> for Connector {
 
     fn call(&mut self, _uri: http::Uri) -> Self::Future {
         let connector = self.clone();
-        Box::pin(async move { connector.connect().await.map(TokioIo::new) })
+        Box::pin(connect_in_task(move || {
+            let connector = connector.clone();
+            async move { connector.connect().await.map(TokioIo::new) }
+        }))
     }
 }
 

@@ -69,6 +69,27 @@ async fn pinned_peers_authenticate_each_other() {
 }
 
 #[tokio::test]
+async fn handshake_of_a_canceled_call_does_not_fail_a_later_call() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+    let address = Address::parse(&listener.local_addr().expect("local address").to_string()).expect("valid address");
+    let config = client_config(&identity("agents/a"), PinnedServerVerifier::new(pins(&[]))).expect("client config");
+    let channel = channel(Connector::new(address, Arc::new(config))).expect("valid address");
+    let cancel_call_in_handshake = async || {
+        let call = tower::ServiceExt::oneshot(channel.clone(), http::Request::default());
+        tokio::select! {
+            result = call => panic!("the call ended without a new connection: {result:?}"),
+            accepted = listener.accept() => accepted.expect("accepts"),
+        }
+    };
+    let _unanswered = cancel_call_in_handshake().await;
+    tokio::time::pause();
+    let idle = tokio::time::timeout(2 * types::limits::HANDSHAKE_TIMEOUT.to_std(), listener.accept()).await;
+    assert!(idle.is_err(), "the channel connected without a call");
+    tokio::time::resume();
+    cancel_call_in_handshake().await;
+}
+
+#[tokio::test]
 async fn unpinned_server_fails_with_untrusted_key() {
     let (server, client) = (identity("nodes/1"), identity("operators/root"));
     let outcome = handshake(

@@ -31,7 +31,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::transport::{Channel, Endpoint, Uri};
-use transport::tls::{Identity, PinSet, PinnedServerVerifier, client_config};
+use transport::tls::{Identity, PinSet, PinnedServerVerifier, client_config, connect_in_task};
 use types::limits::{CALL_TIMEOUT, HANDSHAKE_TIMEOUT, MESH_HEARTBEAT_TIMEOUT};
 use types::{Scope, SpkiHash};
 
@@ -456,9 +456,9 @@ impl Agent {
     /// Returns a new channel from this agent's source address. It connects on first use and after every failure.
     fn connect(&self, node: usize) -> Channel {
         let (source, node, tls) = (self.source, self.shared.nodes.get(node).map(|node| node.0), self.tls.clone());
-        let connector = tower::service_fn(move |_: Uri| {
+        let attempt = move || {
             let tls = tls.clone();
-            async move {
+            let handshake = async move {
                 let node = node.ok_or(std::io::ErrorKind::NotFound)?;
                 let socket = TcpSocket::new_v4()?;
                 socket.bind((source, 0).into())?;
@@ -466,11 +466,12 @@ impl Agent {
                 tcp.set_nodelay(true)?;
                 KeepAlive::Probes.configure_socket(&tcp)?;
                 tls.connect(ServerName::IpAddress(node.ip().into()), tcp).await.map(TokioIo::new)
-            }
-        });
+            };
+            async { timeout(HANDSHAKE_TIMEOUT.to_std(), handshake).await? }
+        };
+        let connector = tower::service_fn(move |_: Uri| connect_in_task(attempt.clone()));
         KeepAlive::Probes
             .configure_endpoint(Endpoint::from_static("http://localhost"))
-            .connect_timeout(HANDSHAKE_TIMEOUT.to_std())
             .connect_with_connector_lazy(connector)
     }
 }

@@ -42,13 +42,15 @@ enum LeaseState {
 }
 
 impl ClockReading {
-    /// Returns whether both clocks have advanced equally since `earlier`, within the tolerance.
-    fn agree_since(self, earlier: Self) -> bool {
-        let (boot, wall) = (self.boot.checked_sub(earlier.boot), self.wall.checked_sub(earlier.wall));
-        match (boot, wall) {
-            (Some(boot), Some(wall)) => boot.abs_diff(wall) <= CLOCK_DIVERGENCE_MAX,
-            _ => false,
-        }
+    /// Returns whether both clocks have advanced equally between two readings, within the tolerance.
+    ///
+    /// Either reading can be the earlier one, because a thread can be preempted between reading the clocks and
+    /// checking the lease, while another renews it.
+    fn agree_with(self, other: Self) -> bool {
+        let (earlier, later) = if other.boot <= self.boot { (other, self) } else { (self, other) };
+        // The two clocks are not read at one instant, so the wall clock's readings can be in the opposite order.
+        let expected_wall = earlier.wall.saturating_add(later.boot.saturating_sub(earlier.boot));
+        later.wall.abs_diff(expected_wall) <= CLOCK_DIVERGENCE_MAX
     }
 }
 
@@ -103,7 +105,7 @@ impl Lease {
     /// Returns the time since this node was last known to be caught up, or `None` without a lease.
     pub(crate) fn age(&self, now: ClockReading) -> Option<Duration> {
         match *self.state.lock() {
-            LeaseState::Granted { start, .. } => now.boot.checked_sub(start.boot),
+            LeaseState::Granted { start, .. } => Some(now.boot.saturating_sub(start.boot)),
             LeaseState::None | LeaseState::Suspended | LeaseState::Relinquished => None,
         }
     }
@@ -115,7 +117,7 @@ impl Lease {
     pub fn remaining(&self, now: ClockReading) -> Duration {
         let mut state = self.state.lock();
         match *state {
-            LeaseState::Granted { start, grant } if now.agree_since(start) => {
+            LeaseState::Granted { start, grant } if now.agree_with(start) => {
                 grant.length.saturating_sub(now.boot.saturating_sub(start.boot))
             }
             LeaseState::Granted { .. } => {
@@ -163,6 +165,16 @@ mod tests {
         ClockReading {
             boot: START.boot + Duration::from_millis(boot_ms),
             wall: Duration::from_millis(u64::try_from(wall).expect("positive")),
+        }
+    }
+
+    #[test]
+    fn reading_from_before_a_renewal_does_not_end_the_lease() {
+        for reading in [START, later(4, 6), later(6, 4)] {
+            let lease = Lease::default();
+            lease.renew(later(5, 5), GRANT_30S, CaughtUp::FOR_TEST);
+            assert!(lease.is_held(reading), "{reading:?}");
+            assert!(!lease.is_held(later(30_005, 30_005)), "the lease must still end on time");
         }
     }
 

@@ -31,6 +31,7 @@ document.addEventListener("DOMContentLoaded", () => {
   setUpCommands();
   setUpGraphHighlight();
   if ("refresh" in main.dataset) setUpLiveUpdates();
+  keepFlagsWhole(document);
   showRelativeTimes(document);
   setInterval(() => showRelativeTimes(document), 10_000);
 });
@@ -114,7 +115,17 @@ function setUpCommands() {
     const fields = [...form.querySelectorAll("[data-flag]")];
     const [name, ...options] = code.dataset.command.split(/ (?=--)/);
     code.textContent = [name, ...fields.flatMap(argumentsOf), ...options].join(" ");
+    keepFlagsWhole(form);
   });
+}
+
+// Browsers may break a line after any hyphen. The text stays the same, so a copied command still works.
+function keepFlagsWhole(container) {
+  const flag = (textContent) => Object.assign(document.createElement("span"), { className: "flag", textContent });
+  for (const code of container.querySelectorAll(":is(.command, .notice, .prose) code")) {
+    const pieces = code.textContent.split(/(?<=^| )(--\w[\w-]{0,29})/);
+    code.replaceChildren(...pieces.map((piece, index) => (index % 2 ? flag(piece) : piece)));
+  }
 }
 
 // On a narrow screen, the navigation scrolls sideways.
@@ -240,6 +251,7 @@ function setUpLiveUpdates() {
     section.replaceChildren(...fresh.childNodes);
     section.querySelectorAll(".scroll").forEach((element, index) => (element.scrollLeft = offsets[index] ?? 0));
     successor?.focus({ preventScroll: true });
+    keepFlagsWhole(section);
     showRelativeTimes(section);
   };
 

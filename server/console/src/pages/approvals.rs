@@ -6,7 +6,7 @@ use axum::response::Response;
 use proto::cluster::v1::{
     Approval, DeleteApprovalRequest, GetApprovalRequest, GetApprovalRulesRequest, ListApprovalsRequest,
 };
-use proto::descriptors::request_to_json;
+use proto::descriptors::{comment, method, request_to_json};
 use serde_json::Value;
 use types::Action;
 
@@ -96,7 +96,7 @@ pub(crate) async fn delete(context: Context) -> Response {
 /// build does not know.
 async fn change_parts(context: &Context, approval: &Approval) -> Option<Vec<Part>> {
     if let Some(request) = single_request(approval) {
-        return Some(vec![Part::Code(format!("{request:#}"))]);
+        return Some(vec![effect(&approval.steps.first()?.action)?, Part::Code(format!("{request:#}"))]);
     }
     let mut steps = Vec::new();
     for step in &approval.steps {
@@ -120,6 +120,14 @@ async fn change_parts(context: &Context, approval: &Approval) -> Option<Vec<Part
         parts.push(Part::Pager(Pager { number: u32::try_from(number).ok()?, first, previous, next }));
     }
     Some(parts)
+}
+
+/// Describes an RPC with its API documentation, without the errors and references.
+fn effect(rpc: &str) -> Option<Part> {
+    let descriptor = method(rpc)?;
+    let sentences = comment(descriptor.full_name()).split_inclusive(". ");
+    let text: String = sentences.filter(|it| !it.starts_with("Fails ") && !it.starts_with("See ")).collect();
+    Some(Part::notice(Tone::Info, descriptor.name(), text))
 }
 
 /// Returns the decoded request of an approval that is not a plan.

@@ -163,10 +163,14 @@ fn incident(incident: &Incident) -> Option<Section> {
         let keys = incident.keys.iter().map(|(key, items)| [Cell::name(key), Cell::number(*items)]);
         parts.push(Part::table("Keys", ["Key", "Items"], keys));
     }
-    parts.extend((incident.findings.len() > 1).then(|| table(&incident.findings)));
-    parts.extend((!incident.revoke_command.is_empty()).then(|| Part::Command(incident.revoke_command.clone())));
-    let description = "What this credential has taken, all its findings, and the command that revokes it.";
-    (!parts.is_empty()).then(|| Section::new("Incident", parts).description(description).live())
+    if incident.findings.len() > 1 {
+        parts.extend([Part::Text("The findings of this credential:".to_owned()), table(&incident.findings)]);
+    }
+    if !incident.revoke_command.is_empty() {
+        parts.push(Part::Text("To revoke this credential:".to_owned()));
+        parts.push(Part::Command(incident.revoke_command.clone()));
+    }
+    (!parts.is_empty()).then(|| Section::new("Incident", parts).live())
 }
 
 fn activity(chart: &Chart) -> Section {

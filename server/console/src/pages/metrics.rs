@@ -108,19 +108,21 @@ fn drills(drills: &IncidentMetrics) -> Option<Part> {
 fn time_to_detect(metrics: &IncidentMetrics) -> Option<(String, String)> {
     let (median, mut detail) = latency(metrics.time_to_detect.as_ref())?;
     let kinds = [
-        ("rules", &metrics.time_to_detect_by_rules),
-        ("statistics", &metrics.time_to_detect_by_statistics),
-        ("slow attacks", &metrics.time_to_detect_slow_attacks),
+        ("by rules", &metrics.time_to_detect_by_rules),
+        ("by statistics", &metrics.time_to_detect_by_statistics),
+        ("for slow attacks", &metrics.time_to_detect_slow_attacks),
     ];
     for (kind, samples) in kinds {
-        detail.extend(latency(samples.as_ref()).map(|(median, _)| format!("; {kind} {median}")));
+        detail.extend(latency(samples.as_ref()).map(|(median, _)| format!(" Median {kind}: {median}.")));
     }
     Some((median, detail))
 }
 
 fn latency(latency: Option<&Latency>) -> Option<(String, String)> {
     let latency = latency.filter(|latency| latency.count > 0)?;
-    Some((duration(latency.median), format!("median of {}, longest {}", grouped(latency.count), duration(latency.max))))
+    let noun = if latency.count == 1 { "finding" } else { "findings" };
+    let detail = format!("Median of {} {noun}. Longest: {}.", grouped(latency.count), duration(latency.max));
+    Some((duration(latency.median), detail))
 }
 
 fn proportion(share: Option<&Proportion>) -> Option<(String, String)> {

@@ -1,7 +1,9 @@
 //! The automated responses, their settings, and the form that undoes one.
 
 use axum::response::Response;
-use proto::security::v1::{self as wire, GetSecuritySettingsRequest, ListResponsesRequest, UndoResponseRequest};
+use proto::security::v1::{
+    self as wire, GetFindingRequest, GetSecuritySettingsRequest, ListResponsesRequest, UndoResponseRequest,
+};
 use types::Action;
 
 use super::context::Context;
@@ -54,6 +56,8 @@ pub(crate) async fn undo(context: Context) -> Response {
             Err(error) => failure = Some(error),
         }
     }
+    let subject = contained_subject(&context, id).await;
+    let title = format!("{} regains its access", subject.as_deref().unwrap_or("The identity"));
     let text = "The containment ends at once. A login or token that the response revoked stays revoked.";
     let form = context
         .change_form("Undo response", &format!("chancery security response undo {id}"), failure.as_ref())
@@ -61,7 +65,7 @@ pub(crate) async fn undo(context: Context) -> Response {
         .dangerous()
         .cancel(&findings::href(id));
     Page::detail(RESPONSES, &format!("Undo response {id}?"), "")
-        .change(vec![Part::notice(Tone::Warning, "The identity regains its access", text)], form, failure.as_ref())
+        .change(vec![Part::notice(Tone::Warning, &title, text)], form, failure.as_ref())
         .render(&context)
 }
 
@@ -101,6 +105,15 @@ pub(crate) fn state(response: &wire::Response) -> Cell {
 pub(crate) fn enforced_rules(rules: &[String]) -> Cell {
     let names: Vec<&str> = rules.iter().map(|rule| short_name(rule)).collect();
     Cell::text(if names.is_empty() { "None".to_owned() } else { names.join(", ") }).note("All other rules only report.")
+}
+
+/// Returns the identity that a response applies to. Only a cluster-wide role is certain to see its finding.
+async fn contained_subject(context: &Context, id: &str) -> Option<String> {
+    if !context.access.allows(Action::GetFinding, "") {
+        return None;
+    }
+    let finding = context.call(GetFindingRequest { name: format!("findings/{id}") }).await.ok()?;
+    finding.response.map(|response| response.subject)
 }
 
 async fn settings_section(context: &Context) -> Option<Section> {

@@ -158,6 +158,34 @@ async fn long_diff_is_paged_and_summarized() {
 }
 
 #[tokio::test]
+async fn approval_describes_its_action() {
+    use proto::cluster::v1::{Approval, Step};
+    let steps = vec![Step { action: Action::DestroyKey.as_str().to_owned(), request: Vec::new() }];
+    let admin = Browser::with_role("admin", "cluster");
+    admin.reply(Action::GetApproval, &Approval { steps, ..Default::default() });
+    assert!(admin.get("/console/approvals/4").await.html.contains("permanent destruction"));
+}
+
+#[tokio::test]
+async fn undo_names_the_identity_without_a_denied_call() {
+    let admin = Browser::with_role("admin", "cluster");
+    let response = proto::security::v1::Response { subject: "operators/eve".to_owned(), ..Default::default() };
+    admin.reply(Action::GetFinding, &Finding { response: Some(response), ..Default::default() });
+    assert!(admin.get("/console/responses/4/undo").await.html.contains("operators/eve regains"));
+    let tenant = Browser::with_role("auditor", "namespaces/pay");
+    assert!(tenant.get("/console/responses/4/undo").await.html.contains("The identity regains"));
+    assert!(!tenant.actions().contains(&Action::GetFinding));
+}
+
+#[tokio::test]
+async fn notice_shows_escaped_code() {
+    let admin = Browser::with_role("admin", "cluster");
+    admin.refuse(Action::ListPolicies, Reason::Internal, &format!("run `renew a` or `{HOSTILE}`"));
+    let html = admin.get("/console/policies").await.html;
+    assert!(html.contains("Run <code>renew a</code> or <code>") && !html.contains("<script>"));
+}
+
+#[tokio::test]
 async fn every_page_renders_and_get_changes_nothing() {
     let admin = Browser::with_role("admin", "cluster");
     let overview = admin.get("/console/").await;
@@ -269,6 +297,7 @@ async fn compliance_pages_show_a_failure_and_create_an_exception() {
     admin.reply(Action::GetComplianceStatus, &ComplianceStatus { results: vec![failure], ..Default::default() });
     let list = admin.get("/console/compliance").await.html;
     assert!(list.contains("Not a certification") && !list.contains("data-refresh"));
+    assert!(list.contains("alert(1)") && list.contains("Failing: 3.") && !list.contains("<script>"));
     let path = "/console/compliance/checks/key-rotation";
     let html = admin.get(path).await.html;
     assert!(["alert(1)", "And 2 more", "key rotate KEY", "Create exception"].iter().all(|text| html.contains(text)));
@@ -431,7 +460,7 @@ async fn tenant_is_offered_only_what_its_role_allows() {
     tenant.reply(Action::ListKeys, &ListKeysResponse { keys: vec![key("masks"), cards], ..Default::default() });
     let keys = tenant.get("/console/keys").await;
     assert_eq!(tenant.actions(), [Action::ListKeys]);
-    assert!(keys.html.contains("AWS account 111122223333<"));
+    assert!(keys.html.contains("as account 111122223333.<"));
     assert_eq!(tenant.request::<ListKeysRequest>(Action::ListKeys).parent, "namespaces/pay");
     assert!(keys.html.contains("Create key"));
     assert!(!Browser::with_role("key-user", "namespaces/pay").get("/console/keys").await.html.contains("Create key"));

@@ -61,7 +61,7 @@ pub(crate) async fn list(context: Context) -> Response {
         .actions(link("ACME accounts", "/console/resources/acme-accounts", Action::ListAcmeAccounts))
         .actions(link("Issue certificate", issue::PATH, Action::CreateCertificate).map(Link::primary))
         .filters(form.field(Field::select("show", "Show", show, &SELECTIONS)))
-        .section(Section::new(&format!("In {namespace}"), parts).live_if(is_unfiltered))
+        .section(Section::new(&format!("In namespace {namespace}"), parts).live_if(is_unfiltered))
         .render(context)
 }
 

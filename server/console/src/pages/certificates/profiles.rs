@@ -28,7 +28,7 @@ pub(crate) async fn list(context: Context) -> Response {
     let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, profile_table, empty));
     Page::detail(CERTIFICATES, "Certificate profiles", "The names, keys and lifetimes that certificates may have.")
         .filters(Form::filters(PROFILES.path, "Apply").field(switcher))
-        .section(Section::new(&format!("In {namespace}"), parts))
+        .section(Section::new(&format!("In namespace {namespace}"), parts))
         .render(context)
 }
 

@@ -10,7 +10,7 @@ use types::Action;
 use super::context::{Context, url};
 use super::layout::Page;
 use super::navigation::COMPLIANCE;
-use super::view::{Cell, Field, Form, Link, Metric, Part, Section, Tone, short_name};
+use super::view::{Cell, Field, Form, Kind, Link, Metric, Part, Section, Tone, short_name};
 
 pub(crate) async fn list(context: Context) -> Response {
     let framework = context.param("framework");
@@ -48,7 +48,7 @@ pub(crate) async fn show(context: Context) -> Response {
     let exceptions: Vec<String> = result.exceptions.iter().map(|name| short_name(name).to_owned()).collect();
     let facts = Part::facts([
         ("Result", Outcome::of(&result).badge()),
-        ("Found", Cell::text(&result.summary)),
+        ("Found", found(&result)),
         ("Exceptions", Cell::tags(&exceptions)),
         ("Checked", Cell::time(status.assess_time)),
     ]);
@@ -128,11 +128,21 @@ fn table(results: &[CheckResult], has_framework: bool) -> Part {
         [
             Outcome::of(result).badge(),
             Cell::text(&result.title).link(href(&result.check)).note(&result.check),
-            Cell::text(&result.summary),
+            found(result),
             Cell::tags(&cited),
         ]
     });
     Part::table("Compliance checks", ["Result", "Check", "Found", "Cited by"], rows)
+}
+
+/// Shows the first failing resource above the summary, unless the summary already describes the failure.
+fn found(result: &CheckResult) -> Cell {
+    let first = result.evidence.iter().min_by_key(|item| item.excepted);
+    let Some(item) = first.filter(|item| result.status == "fail" && !result.summary.contains(&item.detail)) else {
+        return Cell { kind: Kind::Prose, ..Cell::text(&result.summary) };
+    };
+    let note = format!("{} Failing: {}.", result.summary, result.evidence_count);
+    Cell { kind: Kind::Prose, note, ..Cell::text(format!("{}: {}", item.resource, item.detail)) }
 }
 
 fn evidence(result: &CheckResult) -> Vec<Part> {

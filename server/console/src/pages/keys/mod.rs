@@ -40,11 +40,11 @@ pub(crate) async fn list(context: Context) -> Response {
     let exact = (is_partial && KeyName::parse(search).is_ok())
         .then(|| Link::new("Open the key with this exact name", format!("{}/{namespace}/{search}", KEYS.path)));
     let account = listing.as_ref().ok().and_then(|listing| listing.items.iter().find_map(aws_account));
-    let account = account.map(|id| format!("AWS account {id}")).unwrap_or_default();
+    let account = account.map(|id| format!("AWS KMS clients see this namespace as account {id}.")).unwrap_or_default();
     let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, table, empty));
     let create = Link::new("Create key", url("/console/keys/new", &[("ns", namespace.as_str())])).primary();
     let search_field = Field::search("q", "Search", search).placeholder("Name, or a filter such as labels.env = prod");
-    let section = Section::new(&format!("In {namespace}"), parts).description(&account).links(exact);
+    let section = Section::new(&format!("In namespace {namespace}"), parts).description(&account).links(exact);
     Page::main(KEYS, "Encryption and signing keys, with their versions and rotation.")
         .actions(context.access.allows(Action::CreateKey, &namespace).then_some(create))
         .filters(Form::filters(KEYS.path, "Apply").field(switcher).field(search_field))

@@ -44,5 +44,10 @@ pub(super) async fn section(context: &Context) -> Option<Section> {
 
 fn row(expiry: &Expiry) -> [Cell; 4] {
     let kind = Cell::text(capitalize(&expiry.kind.replace('_', " ")));
-    [Cell::time(expiry.expire_time), kind, Cell::name(expiry.name.replace('`', "")), Cell::prose(&expiry.next_step)]
+    let text = expiry.name.replace('`', "");
+    let name = match text.strip_suffix(')').and_then(|rest| rest.split_once(" (")) {
+        Some((resource, subject)) if expiry.kind == "certificate" => Cell::name(subject).note(resource),
+        _ => Cell::name(&text),
+    };
+    [Cell::time(expiry.expire_time), kind, name, Cell::prose(&expiry.next_step)]
 }

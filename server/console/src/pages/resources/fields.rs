@@ -21,6 +21,7 @@ pub(super) fn label(name: &str) -> String {
         _ => word.to_owned(),
     };
     match name.strip_suffix("_time") {
+        None if name == "acknowledged_sequence" => "Last acknowledged trust bundle".to_owned(),
         Some(verb @ ("create" | "update" | "generate" | "enroll")) => capitalize(verb.trim_end_matches('e')) + "ed",
         Some("expire") => "Expires".to_owned(),
         _ => capitalize(&name.split('_').map(word).collect::<Vec<_>>().join(" ")),
@@ -69,6 +70,7 @@ fn cell(name: &str, value: &Value) -> Cell {
     match value {
         Value::Null => Cell::text(""),
         Value::Bool(value) => Cell::text(if *value { "Yes" } else { "No" }),
+        Value::Number(number) if name.ends_with("sequence") => Cell::name(format!("#{number}")),
         Value::Number(number) => Cell::text(grouped(number.as_u64().unwrap_or_default())),
         Value::Array(items) => Cell::tags(&items.iter().map(plain).collect::<Vec<_>>()),
         Value::Object(map) => {

@@ -66,7 +66,7 @@ pub(crate) async fn list(context: Context) -> Response {
         }
         page = page.filters(form.field(Field::search("q", "Search", search).placeholder(&fields::label(searched))));
     }
-    let title = format!("In {}", if namespace.is_empty() { "the cluster" } else { namespace.as_str() });
+    let title = if namespace.is_empty() { "In the cluster".to_owned() } else { format!("In namespace {namespace}") };
     page.section(Section::new(&title, parts)).render(context)
 }
 

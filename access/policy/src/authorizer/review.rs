@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use types::Action;
+use types::{Action, NamespaceName, Principal, Role};
 
 use super::{Authorizer, counts_for};
 use crate::assumption::Assumption;
@@ -14,7 +14,7 @@ use crate::policy_set::PolicySet;
 use crate::request::Request;
 use crate::rule::Rule;
 use crate::schema::{Kind, Model};
-use crate::stack;
+use crate::{login_link, stack};
 
 /// What the scopes of the statements say about one principal and resource.
 #[derive(Default, Debug)]
@@ -58,6 +58,33 @@ impl Authorizer {
             Some(format!("{prefix}{}", uid.id))
         });
         names.collect()
+    }
+
+    /// Returns whether a `permit` may let a workload of `namespace` do what the session of a login link may not.
+    /// `can_act_as` tells which SPIFFE IDs and groups the workload can have. Conditions count as true.
+    ///
+    /// Only the policies of the authorizer's namespace are read, or the cluster's if it has none.
+    #[must_use]
+    pub fn exceeds_login_link(&self, namespace: &NamespaceName, can_act_as: impl Fn(&Principal) -> bool) -> bool {
+        let set = self.namespace.as_ref().unwrap_or(&self.cluster);
+        let (Ok(model), None) = (Model::get(), &set.failure) else { return true };
+        let is_named = |name: &str| Principal::parse(name).is_some_and(|principal| can_act_as(&principal));
+        set.rules().filter(|rule| !rule.is_forbid && rule.principal.admits(Kind::Workload)).any(|rule| {
+            let actions = rule.actions.iter().filter(|action| login_link::exceeds_limits(**action));
+            let is_privileged = actions.filter_map(|action| model.actions.get(action)).any(|declared| {
+                declared.principals.contains(&Kind::Workload)
+                    && declared.resources.iter().any(|kind| rule.resource.admits(*kind))
+            });
+            is_privileged
+                && rule.principal.entity.as_ref().is_none_or(|uid| match uid.kind {
+                    Kind::Workload => is_named(&uid.id),
+                    Kind::Group => is_named(&format!("groups/{}", uid.id)),
+                    Kind::Namespace => uid.id == namespace.as_str(),
+                    // The session could grant such a role afterward. It cannot register a holder of any other role.
+                    Kind::Role => Role::parse(&uid.id).is_none_or(login_link::allows_role),
+                    _ => true,
+                })
+        })
     }
 
     /// Returns what may apply to the request's principal and resource. The request's action is ignored.

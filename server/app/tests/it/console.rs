@@ -52,8 +52,8 @@ fn assert_outcome(page: &str, is_allowed: bool) {
     assert_eq!(page.contains("login link cannot"), !is_allowed, "{page}");
 }
 
-/// Checks that a link's session can write entries and labels, except those that protect something from it.
-async fn check_entry_and_label_limits(admin: &JsonClient, post: impl AsyncFn(&str, &str) -> String) {
+/// Checks that a link's session can write entries and keys, except those that protect something from it.
+async fn check_entry_and_key_limits(admin: &JsonClient, post: impl AsyncFn(&str, &str) -> String) {
     const NAMESPACE: &str = "namespaces/default";
     let id = |path: &str| format!("spiffe://test.chancery/ns/default/{path}");
     admin.grant(&id("deploy"), "deployer", "cluster").await;
@@ -82,6 +82,44 @@ async fn check_entry_and_label_limits(admin: &JsonClient, post: impl AsyncFn(&st
     let policy = r#"forbid (principal, action == Action::"Encrypt", resource is Key) when { resource.hasTag("env") };"#;
     admin.must("PolicyService.ApplyPolicies", &json!({"parent": NAMESPACE, "changes": {"set": {"p": policy}}})).await;
     assert_outcome(&edit(&post, "keys", &labels("plain", "team:+pay")).await, false);
+    Box::pin(check_permit_limits(admin, &post)).await;
+    Box::pin(check_key_limits(admin, &post)).await;
+}
+
+/// Checks that a link's session cannot register a SPIFFE ID to which a policy gives administrative access.
+async fn check_permit_limits(admin: &JsonClient, post: impl AsyncFn(&str, &str) -> String) {
+    let id = |name: &str| format!("spiffe://test.chancery/ns/default/{name}");
+    let only = |name: &str| format!(r#"principal == Workload::"{}""#, id(name));
+    admin.must("GroupService.CreateGroup", &json!({"groupId": "ops", "members": [id("grouped")]})).await;
+    let grant = r#"action == Action::"GrantRole""#;
+    for (name, principal, action, is_allowed) in [
+        ("ops", only("ops"), "action", false),
+        ("grouped", r#"principal in Group::"ops""#.to_owned(), grant, false),
+        ("local", r#"principal in Namespace::"default""#.to_owned(), grant, false),
+        ("holder", r#"principal in Role::"key-user""#.to_owned(), grant, false),
+        ("other", only("ops"), "action", true),
+        ("mesh", only("mesh"), r#"action in Action::"mesh""#, true),
+        ("user", only("user"), r#"action in Action::"use-keys""#, true),
+    ] {
+        let policy = format!("permit ({principal}, {action}, resource);");
+        let apply = json!({"parent": "namespaces/default", "changes": {"set": {"permit": policy}}});
+        admin.must("PolicyService.ApplyPolicies", &apply).await;
+        let fields = format!("name=/ns/default/{name}&agent=agents/-&selector=unix:uid:0");
+        assert_outcome(&post("identities/new", &fields).await, is_allowed);
+    }
+}
+
+/// Checks that a link's session can strengthen a key's protective settings, but not weaken them.
+async fn check_key_limits(admin: &JsonClient, post: impl AsyncFn(&str, &str) -> String) {
+    admin.must("KeyService.CreateKey", &json!({"parent": "namespaces/default", "keyId": "kept"})).await;
+    for (setting, stronger, weaker) in
+        [("deletion_protection", "true", "false"), ("waiting_period", "31d", "30d"), ("rotation_period", "30d", "60d")]
+    {
+        for (value, is_allowed) in [(stronger, true), (weaker, false)] {
+            let fields = format!("name=namespaces/default/keys/kept&set-{setting}={value}");
+            assert_outcome(&edit(&post, "keys", &fields).await, is_allowed);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -130,6 +168,8 @@ async fn login_link_starts_one_audited_session_on_every_node() {
         ("ns=default&role=policy-admin", "403"),
         ("ns=default&role=entry-admin", "403"),
         ("ns=default&role=key-admin", "403"),
+        ("ns=default&role=certificate-admin", "403"),
+        ("ns=default&role=subject-admin", "403"),
         ("ns=default&role=key-user", "303"),
     ] {
         let form = format!("{csrf}&principal=operators/root&{fields}");
@@ -151,7 +191,7 @@ async fn login_link_starts_one_audited_session_on_every_node() {
     let post = async |path: &str, fields: &str| {
         send(&cluster, leader, &format!("POST {home}{path}"), cookie, &format!("{csrf}&ns=default&{fields}")).await
     };
-    Box::pin(check_entry_and_label_limits(&admin, post)).await;
+    Box::pin(check_entry_and_key_limits(&admin, post)).await;
     assert_eq!(status(&send(&cluster, follower, &logout, cookie, &csrf).await), "303");
     let ended = send(&cluster, leader, &overview, cookie, "").await;
     assert_eq!(between(&ended, "Location: ", '\r'), "/console/login");

@@ -158,7 +158,7 @@ impl<F: 'static, M: Mutation<F>> DynMutation for Typed<F, M> {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let command = self.0.command(context)?;
         if context.caller.is_from_login_link() {
-            login_link::check_command(context.state, &command)?;
+            login_link::check_command(context.state, context.policies, &command)?;
         }
         Ok(command)
     }

@@ -1,21 +1,26 @@
 //! The limits of a login link's session that depend on the state (`docs/spec/authentication.md` §6.1).
 
 use ca::Template;
+use kms::{Key, KeyChange, LimitsChange, UsageChange, UsageLimits};
 use policy::login_link::{ADVICE, allows_binding};
 use state::{Command, EntryBody, EntryCommand, KeyCommand, State};
 use types::{Labels, NamespaceName, Principal, Reason, Refusal};
 
+use crate::node::policies::PolicyCache;
+
 /// Refuses a command with which the session could get around the limits of [`policy::login_link`].
-pub(super) fn check_command(state: &State, command: &Command) -> Result<(), Refusal> {
+pub(super) fn check_command(state: &State, policies: &PolicyCache, command: &Command) -> Result<(), Refusal> {
     match command {
-        Command::Entry(EntryCommand::Create { body, .. } | EntryCommand::Update { body, .. }) => {
-            check_entry(state, body)
+        Command::Entry(EntryCommand::Create { namespace, body, .. } | EntryCommand::Update { namespace, body, .. }) => {
+            check_entry(state, policies, namespace, body)
         }
         Command::Entry(EntryCommand::WriteBatch(batch)) => {
-            batch.updates.iter().chain(&batch.creates).try_for_each(|(_, body)| check_entry(state, body))
+            let mut entries = batch.updates.iter().chain(&batch.creates);
+            entries.try_for_each(|(_, body)| check_entry(state, policies, &batch.namespace, body))
         }
         Command::Key(KeyCommand::Update { namespace, name, change }) => {
             match (state.key(namespace, name), &change.labels) {
+                (Some(key), _) if weakens(key, change) => Err(denied("weaken a key's protective settings")),
                 (Some(key), Some(labels)) if key.labels != *labels => check_relabeling(state, namespace, &key.labels),
                 _ => Ok(()),
             }
@@ -24,8 +29,8 @@ pub(super) fn check_command(state: &State, command: &Command) -> Result<(), Refu
     }
 }
 
-/// Checks that the session could grant every role of every SPIFFE ID that the entry can issue.
-fn check_entry(state: &State, body: &EntryBody) -> Result<(), Refusal> {
+/// Checks that no role or policy lets a SPIFFE ID of the entry do what the session may not.
+fn check_entry(state: &State, policies: &PolicyCache, owner: &NamespaceName, body: &EntryBody) -> Result<(), Refusal> {
     let trust_domain = state.trust_domain().ok_or_else(|| denied("register a workload"))?;
     let template = Template::parse(&format!("{}{}", trust_domain.id(), body.path))?;
     let can_act_as = |holder: &Principal| match holder {
@@ -41,7 +46,59 @@ fn check_entry(state: &State, body: &EntryBody) -> Result<(), Refusal> {
     if bindings.iter().any(|(binding, _)| can_act_as(&binding.principal)) {
         return Err(denied("create or change an entry for a SPIFFE ID with a role that it cannot grant"));
     }
+    // The policies of any namespace can name the workload. A link cannot change them, even in a plan's dry run, so only
+    // committed policies reach the cache.
+    let mut authorizers = state.policy_sets().map(|(scope, _)| policies.authorizer(state, scope.namespace()));
+    if authorizers.any(|authorizer| authorizer.exceeds_login_link(owner, can_act_as)) {
+        return Err(denied(
+            "create or change an entry for a SPIFFE ID to which a policy may give administrative access",
+        ));
+    }
     Ok(())
+}
+
+/// Returns whether the change weakens a setting that protects the key or its data.
+fn weakens(key: &Key, change: &KeyChange) -> bool {
+    let KeyChange {
+        deletion_protection,
+        waiting_period,
+        rotation_period,
+        rotation_paused,
+        min_version,
+        min_encryption_version,
+        usage: UsageChange { rotate_after, usage_limit },
+        budget,
+        shared_budget,
+        // A policy can depend on the key's path in a mount.
+        vault_name,
+        // `check_relabeling` decides this.
+        labels: _,
+        // These can only restrict use or bring a rotation forward, or have no effect.
+        force: _,
+        rotation_jitter: _,
+        description: _,
+        aws_key_policy: _,
+    } = change;
+    let vault = key.vault.as_deref().cloned().unwrap_or_default();
+    let raises_usage = |old: UsageLimits, LimitsChange { uses, bytes }: LimitsChange| {
+        raises(old.uses, uses) || raises(old.bytes, bytes)
+    };
+    (key.deletion_protection && *deletion_protection == Some(false))
+        || waiting_period.is_some_and(|new| new < key.waiting_period)
+        || raises(key.rotation.map(|rotation| rotation.period), *rotation_period)
+        || (!vault.rotation_paused && *rotation_paused == Some(true))
+        || min_version.is_some_and(|new| new < key.min_version)
+        || min_encryption_version.is_some_and(|new| new < vault.min_encryption_version)
+        || raises_usage(key.usage.rotate_after, *rotate_after)
+        || raises_usage(key.usage.usage_limit, *usage_limit)
+        || key.budget.zip(*budget).is_some_and(|(old, new)| old.is_weakened_by(new))
+        || key.shared_budget.zip(*shared_budget).is_some_and(|(old, new)| old.is_weakened_by(new))
+        || vault_name.as_ref().is_some_and(|new| *new != vault.name)
+}
+
+/// Returns whether `change` raises or removes an upper limit.
+fn raises<T: Ord>(limit: Option<T>, change: Option<Option<T>>) -> bool {
+    limit.zip(change).is_some_and(|(old, new)| new.is_none_or(|new| new > old))
 }
 
 /// Checks that neither detection nor a policy can depend on a key's labels.

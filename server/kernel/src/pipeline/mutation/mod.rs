@@ -17,6 +17,7 @@ use types::{Action, Refusal, RequestId};
 use crate::common::etag::check_etag;
 use crate::keystore::keyring::Keyring;
 use crate::node::Node;
+use crate::node::policies::PolicyCache;
 use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
 use crate::pipeline::access::Access;
@@ -38,6 +39,7 @@ pub struct MutationContext<'a> {
     pub request_id: RequestId,
     /// The result of [`Mutation::prepare`]. Empty for most requests, and for the response to a retry or a dry run.
     pub prepared: Prepared,
+    policies: &'a PolicyCache,
 }
 
 impl MutationContext<'_> {

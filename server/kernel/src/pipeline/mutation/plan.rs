@@ -145,6 +145,7 @@ impl Validator<'_> {
                             None => message.prepare_step(unsealed, &check.state).await?,
                         };
                         let context = MutationContext {
+                            policies: &unsealed.policies,
                             state: &check.state,
                             keyring: &keyring,
                             caller: &caller,

@@ -207,8 +207,8 @@ impl<'a> Admitted<'a> {
     }
 
     fn context(self, state: &'a State, prepared: Prepared) -> MutationContext<'a> {
-        let keyring = &self.unsealed.keyring;
-        MutationContext { state, keyring, caller: self.caller, request_id: self.key.id, prepared }
+        let (keyring, policies) = (&self.unsealed.keyring, &self.unsealed.policies);
+        MutationContext { state, keyring, policies, caller: self.caller, request_id: self.key.id, prepared }
     }
 
     fn response(self, state: &State, prepared: Prepared, reply: &Reply) -> Result<Vec<u8>, Refusal> {

@@ -376,7 +376,7 @@ class Approvals(ConsoleTest):
 
         tab.open(f"keys/default/{name}")
         tab.click("Edit")
-        tab.submit("Review changes", {"Labels": "a: 1\nb: 2\nc: 3"})
+        tab.submit("Review changes", {"Labels": "a=1\nb=2\nc=3"})
         approve_and_submit("Save changes")
         self.assertEqual(cluster.json("key", "describe", name)["labels"], {"a": "1", "b": "2", "c": "3"})
         tab.open(f"roles?q={user}")
@@ -879,6 +879,7 @@ class Login(ConsoleTest):
         second.page.get_by_role("alert").wait_for()
         second.page.wait_for_load_state()
         self.check_page(second, "login-error")
+        self.assertNotIn("`", second.page.get_by_role("alert").inner_text())
         second.open("keys")
         self.assertEqual(second.path, "login")
 
@@ -1117,7 +1118,8 @@ class Resources(ConsoleTest):
         def relabel(name, label):
             self.cli(f"key create {name} --label {label}")
             self.follow(f"keys/pay/{name}", "Edit")
-            tab.submit("Review changes", {"Labels": "env: dev"})
+            self.assertEqual(tab.page.locator("#field-set-labels").input_value(), label)
+            tab.submit("Review changes", {"Labels": "env=dev"})
             return tab.submit("Save changes")
 
         self.assertEqual(relabel("unguarded", "env=prod").status, 200)

@@ -17,7 +17,7 @@ use super::context::{Context, url};
 use super::failure::Failure;
 use super::layout::Page;
 use super::navigation::{FINDINGS, IDENTITIES, KEYS, OVERVIEW, key_href, parent};
-use super::view::{Cell, Part, Section, Tone, budget, capitalize, enum_name, grouped};
+use super::view::{Cell, Kind, Part, Section, Tone, budget, capitalize, enum_name, grouped};
 
 /// Maximum number of namespaces for which one section makes a call each.
 const NAMESPACES_MAX: usize = 5;
@@ -153,7 +153,9 @@ fn node_row(node: &NodeStatus) -> [Cell; 5] {
     };
     let role = enum_name(node.role().as_str_name(), "NODE_ROLE_").replace("unspecified", "unknown");
     let name = Cell::text(format!("node-{}", node.node)).note(&node.api_address);
-    [name, state, Cell::text(capitalize(&role)), Cell::text(&node.site), Cell::number(node.lag)]
+    let lag =
+        if node.reachable { Cell::number(node.lag) } else { Cell { kind: Kind::Number, ..Cell::text("Unknown") } };
+    [name, state, Cell::text(capitalize(&role)), Cell::text(&node.site), lag]
 }
 
 /// Lists the user's roles, with a link to what each gives access to.

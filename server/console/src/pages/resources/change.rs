@@ -31,7 +31,7 @@ pub(crate) async fn edit(context: Context) -> Response {
         Err(failure) => return target.failed(&failure),
     };
     let Some(action) = item.update_action() else { return not_found() };
-    let (title, back, settings) = (target.title(), target.href("view"), item.settings());
+    let (title, back, settings) = (target.title(), target.href("view"), form_settings(&item));
     // Unlike an etag, this exists for every kind, and survives a key's rotation.
     let version =
         digest(settings.iter().map(|setting| setting.text.as_str()).collect::<Value>().to_string().as_bytes());
@@ -115,6 +115,27 @@ fn form(target: &Target<'_>, submit: &str, command: &str, failure: Option<&Failu
     form.cancel(&target.href("view"))
 }
 
+/// Returns the item's settings, with labels as `name=value` like everywhere else in the console.
+fn form_settings(item: &Item) -> Vec<Setting> {
+    let mut settings = item.settings();
+    if let Some(setting) = settings.iter_mut().find(|setting| setting.name == "labels") {
+        let labels = item.fields.get("labels").and_then(Value::as_object).into_iter().flatten();
+        let lines = labels.map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or_default()));
+        setting.text = lines.collect::<Vec<_>>().join("\n");
+        setting.help = setting.help.replace("name: value", "name=value");
+    }
+    settings
+}
+
+/// Converts each `name=value` line to the YAML that [`Item::update`] reads, and keeps the other lines.
+fn labels_as_yaml(text: &str) -> String {
+    let lines = text.lines().map(|line| match line.split_once('=') {
+        Some((name, value)) => format!("{}: {}", Value::from(name), Value::from(value)),
+        None => line.to_owned(),
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
 fn input<'a>(context: &'a Context, setting: &str) -> Option<&'a str> {
     context.optional_param(&format!("set-{setting}"))
 }
@@ -143,7 +164,10 @@ fn update(
     action: Action,
 ) -> Result<Option<(Step, Change)>, Failure> {
     let is_shown = |name: &str| settings.iter().any(|setting| setting.name == name);
-    let result = item.update(|name| input(context, name).filter(|_| is_shown(name)).map(str::to_owned));
+    let result = item.update(|name| {
+        let text = input(context, name).filter(|_| is_shown(name))?;
+        Some(if name == "labels" { labels_as_yaml(text) } else { text.to_owned() })
+    });
     result.map_err(|problem| Failure::invalid(action, problem))
 }
 
@@ -180,7 +204,7 @@ fn succeeded(target: &Target<'_>, label: &str, action: Action) -> Response {
     target.context.redirect(&next, &format!("{done} {}.", target.title()))
 }
 
-/// Returns the sentences of the RPC's description, unless that describes more than the console does.
+/// Returns the sentences that say what a change does. The default is the RPC's description.
 fn consequences(action: Action) -> Vec<String> {
     let text = match action {
         Action::ApplyPolicies => {
@@ -191,7 +215,24 @@ fn consequences(action: Action) -> Vec<String> {
         Action::RevokeAccessTokens => "No node accepts the token anymore. If it is your session's, you are logged out",
         Action::RevokeOperator => {
             "The operator's key stops working, and cannot be enrolled again. What the operator created keeps working. \
-             The command below lists that, even if you run it afterward"
+             The command below also revokes the operator for good, and then lists what still gives access. You can \
+             run it after revoking here"
+        }
+        Action::DeleteHold => {
+            "The subjects that it covers can then be erased for good, unless another hold covers them. If it is the \
+             last hold, the namespace can be destroyed, and a scheduled destruction runs as soon as it is due"
+        }
+        Action::DeleteAlias => "Calls that name the key by this alias will fail. The key is not affected",
+        Action::DeleteMount => {
+            "Vault clients that use this mount will fail. Its keys stay in their namespace, and lose their Vault names"
+        }
+        Action::DeleteEntry => {
+            "Its workloads lose this identity and cannot renew it, unless another entry gives it to them. SVIDs that \
+             were already issued are not revoked"
+        }
+        Action::DeleteCertificateProfile => {
+            "Requests and renewals that use this profile will fail. Certificates that were already issued are not \
+             revoked"
         }
         Action::DestroyKey => {
             "Destroys every version after the key's waiting period, during which you can restore it. Data that it \

@@ -49,6 +49,11 @@ pub(crate) async fn list(context: Context) -> Response {
     let fetch =
         Listing::fetch(context, |token| read(context, kind.read, list_request(kind, &namespace, &filter, &token)));
     let (advice, command) = match kind.command {
+        "" if kind.read == Action::ListBackups => (
+            "To set up backups, generate a backup key outside the cluster. Then set `recipients`, and `url` or `dir`, \
+             under `[backup]` in every node's configuration, and restart the nodes one at a time.",
+            "chancery backup keygen --out backup.key".to_owned(),
+        ),
         "" => ("", String::new()),
         "ca acme-account" => ("A client registers with an ACME key.", "chancery ca acme-key --help".to_owned()),
         noun => ("You can add one on the command line.", format!("chancery {noun} --help")),

@@ -18,3 +18,8 @@ pub const TRUST_SEQUENCE_HEADER: &str = "x-chancery-trust";
 /// Response header with the expiry of the calling operator's credential, in Unix milliseconds. Sent only in its last 30
 /// days.
 pub const CREDENTIAL_EXPIRY_HEADER: &str = "x-chancery-credential-expiry";
+/// Response header for the agents of a large fleet. After a failure, the client pauses all of its calls for a random
+/// time of up to this many milliseconds.
+pub const BACKOFF_MS_HEADER: &str = "x-chancery-backoff-ms";
+/// The highest value of [`BACKOFF_MS_HEADER`]. It leaves an agent's call time for one failover.
+pub const BACKOFF_MS_MAX: u64 = 4_000;

@@ -60,7 +60,7 @@ pub(crate) async fn fetch_from_any(
     let anonymous = config.credentials.is_in_ssh_agent().then(Credentials::anonymous);
     let credentials = anonymous.as_ref().unwrap_or(&config.credentials);
     let attempts = config.endpoints.iter().map(|address| async move {
-        let fetched = fetch(address, credentials, config.cluster_key_hash, last_known, attempt_timeout).await;
+        let fetched = fetch(address, credentials, config, last_known, attempt_timeout).await;
         (address, Duration::ZERO, fetched)
     });
     let attempts: Vec<_> = attempts.collect();
@@ -112,15 +112,16 @@ pub(crate) async fn fetch_from_any(
 async fn fetch(
     address: &Address,
     credentials: &Credentials,
-    pinned: SpkiHash,
+    config: &Config,
     last_known: Option<&TrustDocument>,
     attempt_timeout: Duration,
 ) -> Result<TrustDocument, FetchError> {
     let setup_error = |error: String| FetchError::Setup(Error::Setup(error));
+    let pinned = config.cluster_key_hash;
     let recorder = DangerousRecordingVerifier::new();
     let tls =
         tls::client_config(credentials, Arc::clone(&recorder) as _).map_err(|error| setup_error(error.to_string()))?;
-    let connector = Connector::new(address.clone(), Arc::new(tls));
+    let connector = Connector::new(address.clone(), Arc::new(tls)).with_source(config.source);
     let channel = tls::channel(connector.clone()).map_err(|error| setup_error(error.to_string()))?;
     let request = GetTrustDocumentRequest { cluster_key_hash: pinned.to_hex() };
     let response = match timeout(attempt_timeout, channel.unary(request)).await {

@@ -13,7 +13,7 @@ use prost::bytes::Bytes;
 use proto::cluster::v1::WhoAmIRequest;
 use proto::rpc::{self, EncodedRequests, EncodedResponses, Rpc, ServerStreaming};
 use rustls::sign::CertifiedKey;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Extensions, Request, Status};
@@ -33,6 +33,7 @@ use crate::error::{Error, NodeFailure, NodeFailureKind};
 use crate::freshness::{IndexToken, ObservedHeaders, ReadOptions};
 use crate::hedge::{HedgePolicy, HedgedAttempts};
 use crate::retry_policy::{RetryDecision, backoff, classify, most_informative, timed_out};
+use crate::shared_backoff::{Failure, SharedBackoff};
 
 /// How long to keep retrying when no endpoint accepts connections. Such an outage is not a failover, so waiting for the
 /// call's full timeout would not help.
@@ -53,6 +54,7 @@ pub struct Client {
     shared: Arc<Shared>,
     nodes: Arc<[Arc<NodeConnection>]>,
     preferred: Arc<AtomicUsize>,
+    backoff: Arc<Mutex<SharedBackoff>>,
     read_options: ReadOptions,
     observed: Arc<ObservedHeaders>,
     timeout: Duration,
@@ -83,6 +85,8 @@ pub(crate) enum Hedging {
     Mutation,
     /// A call that applies to the node that responds.
     Never,
+    /// The opening of a stream, which is not hedged either.
+    Stream,
 }
 
 struct NodeConnection {
@@ -160,6 +164,7 @@ impl Client {
             shared: Arc::new(shared),
             nodes: nodes.into(),
             preferred: Arc::default(),
+            backoff: Arc::default(),
             read_options: ReadOptions::default(),
             observed: Arc::default(),
         })
@@ -259,7 +264,7 @@ impl Client {
     }
 
     fn with_nodes(&self, nodes: Arc<[Arc<NodeConnection>]>) -> Self {
-        Self { nodes, preferred: Arc::default(), ..self.clone() }
+        Self { nodes, preferred: Arc::default(), backoff: Arc::default(), ..self.clone() }
     }
 
     /// Returns the current trust document.
@@ -415,7 +420,7 @@ impl Client {
                     Ok(())
                 }) as Attempt<'_>
             };
-            let address = self.run_with_retries(Hedging::Never, &attempt).await?.clone();
+            let address = self.run_with_retries(Hedging::Stream, &attempt).await?.clone();
             slot.take().map(|(sender, responses)| (sender, responses, address))
         })
     }
@@ -437,7 +442,11 @@ impl Client {
         let credentials = &self.shared.config.credentials;
         loop {
             let presented = credentials.certified_key();
-            match self.try_each_node(hedging, attempt, &headers, &mut retry).await {
+            let result = match self.observed.backoff() {
+                Some(backoff) => self.try_one_node(backoff, hedging, attempt, &headers, &mut retry).await,
+                None => self.try_each_node(hedging, attempt, &headers, &mut retry).await,
+            };
+            match result {
                 Ok(Some(address)) => {
                     self.return_to_site(address);
                     return Ok(address);
@@ -488,6 +497,63 @@ impl Client {
         site.is_some_and(|site| self.shared.trust.lock().statement().is_in_site(address, site))
     }
 
+    /// Tries the preferred node, after any pause of the [`SharedBackoff`]. Returns `Ok(None)` if a retry may succeed.
+    async fn try_one_node<'a>(
+        &self,
+        backoff: Duration,
+        hedging: Hedging,
+        attempt: &AttemptFn<'a>,
+        headers: &MetadataMap,
+        retry: &mut RetryState,
+    ) -> Result<Option<&Address>, Error> {
+        let resume_at = self.backoff.lock().resume_at.filter(|resume_at| *resume_at > Instant::now());
+        // An attempt with little time left would only add to the load.
+        let is_too_late = resume_at.unwrap_or_else(Instant::now) > retry.started + self.timeout / 2;
+        if let Some(resume_at) = resume_at.filter(|_| !is_too_late) {
+            sleep_until(resume_at).await;
+        }
+        let (index, count) = (self.preferred.load(Ordering::Relaxed), self.nodes.len());
+        let node = self.nodes.get(index).ok_or_else(|| retry.take_error())?;
+        if is_too_late {
+            if retry.failures.is_empty() {
+                retry.record_failure(node, NodeFailureKind::Other, "backing off after earlier failures".to_owned());
+            }
+            return Err(retry.take_error());
+        }
+        let (started, time_limit) = (Instant::now(), attempt_timeout(retry.deadline, 1));
+        let Err(decision) = self.attempt_on(node, attempt, headers.clone(), time_limit).await else {
+            self.backoff.lock().record_success();
+            return Ok(Some(&node.address));
+        };
+        let jitter = f64::from(u16::from_le_bytes(crypto::entropy::array())) / f64::from(u16::MAX);
+        let failure = Failure::of(&decision, hedging == Hedging::Stream);
+        if self.backoff.lock().record_failure(failure, started, backoff.mul_f64(jitter)) {
+            let _ = self.preferred.compare_exchange(index, (index + 1) % count, Ordering::Relaxed, Ordering::Relaxed);
+        }
+        // The nodes that were not tried may be reachable.
+        retry.any_reachable = true;
+        retry.failures.clear();
+        let version = self.trust_document().statement().version();
+        retry.record(self, node, decision).await?;
+        // The new document may list this node's key. After a promotion, it may be the only node left.
+        if self.trust_document().statement().version() > version {
+            self.preferred.store(index, Ordering::Relaxed);
+        }
+        Ok(None)
+    }
+
+    async fn attempt_on<'a>(
+        &self,
+        node: &NodeConnection,
+        attempt: &AttemptFn<'a>,
+        headers: MetadataMap,
+        time_limit: Duration,
+    ) -> Result<(), RetryDecision> {
+        let pending = attempt(node.channel(&self.shared.config.credentials), headers, time_limit);
+        let result = timeout(time_limit, pending).await.map_err(|_| timed_out())?;
+        result.map_err(|status| classify(&status, node.connector.last_failure()))
+    }
+
     /// Tries each node once. Returns `Ok(None)` if all failed and another round may succeed.
     async fn try_each_node<'a>(
         &self,
@@ -516,11 +582,7 @@ impl Client {
             }
             Some(async move {
                 let (started, time_limit) = (Instant::now(), attempt_timeout(deadline, shares));
-                let pending = attempt(node.channel(&self.shared.config.credentials), headers, time_limit);
-                let result = match timeout(time_limit, pending).await {
-                    Ok(result) => result.map_err(|status| classify(&status, node.connector.last_failure())),
-                    Err(_) => Err(timed_out()),
-                };
+                let result = self.attempt_on(node, attempt, headers, time_limit).await;
                 ((index, preferred, node), started.elapsed(), result)
             })
         });
@@ -528,7 +590,7 @@ impl Client {
             Hedging::Read => Some(&self.shared.read_policy),
             Hedging::Batch => Some(&self.shared.batch_policy),
             Hedging::Mutation => Some(&self.shared.mutation_policy),
-            Hedging::Never => None,
+            Hedging::Never | Hedging::Stream => None,
         };
         let mut hedged = HedgedAttempts::new(attempts, policy.filter(|_| !may_wait_for_user));
         while let Some(((index, preferred, node), result)) = hedged.next().await {
@@ -542,44 +604,28 @@ impl Client {
                 }
                 Err(decision) => decision,
             };
-            tracing::debug!(node = %node.address, ?decision, "attempt failed");
-            retry.any_reachable |= !matches!(decision, RetryDecision::Retry { unreachable: true, .. });
-            match decision {
-                // A hedged mutation may be refused because the copy sent to another node already took effect, so wait
-                // for that node's response.
-                RetryDecision::Fail(error) if hedging == Hedging::Mutation && hedged.has_in_flight() => {
-                    final_error = final_error.or(Some(error));
-                }
-                RetryDecision::Fail(error) => return Err(final_error.unwrap_or(error)),
-                RetryDecision::Sealed => {
-                    sealed_count += 1;
-                    retry.record_failure(node, NodeFailureKind::Sealed, "sealed".to_owned());
-                }
-                RetryDecision::NotInitialized(error) => {
-                    retry.record_failure(node, NodeFailureKind::Other, error.to_string());
-                    uninitialized.push(error);
-                }
-                RetryDecision::UntrustedKey => {
-                    let message = "the node's key is not in the cluster's trust document".to_owned();
-                    retry.record_failure(node, NodeFailureKind::Other, message);
-                    retry.refresh_trust_once(self).await?;
-                }
-                RetryDecision::RateLimited { error, retry_after } => {
+            match &decision {
+                RetryDecision::Sealed => sealed_count += 1,
+                RetryDecision::NotInitialized(error) => uninitialized.push(error.duplicate()),
+                RetryDecision::RateLimited { .. } => {
                     self.preferred.store(index, Ordering::Relaxed);
-                    retry.refusal = most_informative(retry.refusal.take(), Some(error));
-                    retry.retry_after = retry.retry_after.max(retry_after);
                     is_rate_limited = true;
                 }
-                RetryDecision::Retry { kind, message, refusal, retry_after, .. } => {
-                    // The node did not respond, so the next round must not start by waiting for it again.
-                    if refusal.is_none() {
-                        let next = (index + 1) % count;
-                        let _ = self.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
-                    }
-                    retry.record_failure(node, kind, message);
-                    retry.refusal = most_informative(retry.refusal.take(), refusal);
-                    retry.retry_after = retry.retry_after.max(retry_after.unwrap_or_default());
+                // The node did not respond, so the next round must not start by waiting for it again.
+                RetryDecision::Retry { refusal: None, .. } => {
+                    let next = (index + 1) % count;
+                    let _ = self.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
                 }
+                RetryDecision::Retry { .. } | RetryDecision::Fail(_) | RetryDecision::UntrustedKey => {}
+            }
+            match retry.record(self, node, decision).await {
+                Ok(()) => {}
+                // A hedged mutation may be refused because the copy sent to another node already took effect, so wait
+                // for that node's response.
+                Err(error) if hedging == Hedging::Mutation && hedged.has_in_flight() => {
+                    final_error = final_error.or(Some(error));
+                }
+                Err(error) => return Err(final_error.unwrap_or(error)),
             }
             if (final_error.is_some() || is_rate_limited) && !hedged.has_in_flight() {
                 break;
@@ -636,7 +682,9 @@ impl std::fmt::Debug for Client {
 
 impl NodeConnection {
     fn new(address: &Address, tls: &Arc<rustls::ClientConfig>, config: &Config) -> Result<Arc<Self>, Error> {
-        let connector = Connector::new(address.clone(), Arc::clone(tls)).with_keep_alive(config.keep_alive);
+        let connector = Connector::new(address.clone(), Arc::clone(tls))
+            .with_keep_alive(config.keep_alive)
+            .with_source(config.source);
         let channel = tls::channel(connector.clone()).map_err(|error| Error::Setup(error.to_string()))?;
         let channel = Mutex::new((channel, config.credentials.certified_key()));
         Ok(Arc::new(Self { address: address.clone(), connector, channel }))
@@ -684,6 +732,38 @@ impl RetryState {
         }
     }
 
+    /// Records a failed attempt. Returns its error if no retry can succeed.
+    async fn record(&mut self, client: &Client, node: &NodeConnection, decision: RetryDecision) -> Result<(), Error> {
+        tracing::debug!(node = %node.address, ?decision, "attempt failed");
+        self.any_reachable |= !matches!(decision, RetryDecision::Retry { unreachable: true, .. });
+        match decision {
+            RetryDecision::Fail(error) => return Err(error),
+            RetryDecision::Sealed => self.record_failure(node, NodeFailureKind::Sealed, "sealed".to_owned()),
+            RetryDecision::NotInitialized(error) => {
+                self.record_failure(node, NodeFailureKind::Other, error.to_string());
+            }
+            RetryDecision::UntrustedKey => {
+                let message = "the node's key is not in the cluster's trust document".to_owned();
+                self.record_failure(node, NodeFailureKind::Other, message);
+                self.refresh_trust_once(client).await?;
+            }
+            RetryDecision::RateLimited { error, retry_after } => {
+                self.refusal = most_informative(self.refusal.take(), Some(error));
+                self.retry_after = self.retry_after.max(retry_after);
+            }
+            RetryDecision::Retry { kind, message, refusal, retry_after, .. } => {
+                self.record_failure(node, kind, message);
+                self.refusal = most_informative(self.refusal.take(), refusal);
+                self.retry_after = self.retry_after.max(retry_after.unwrap_or_default());
+            }
+        }
+        Ok(())
+    }
+
+    fn take_error(&mut self) -> Error {
+        self.refusal.take().unwrap_or(Error::Unreachable { failures: std::mem::take(&mut self.failures) })
+    }
+
     fn record_failure(&mut self, node: &NodeConnection, kind: NodeFailureKind, message: String) {
         self.failures.push(NodeFailure { address: node.address.clone(), kind, message });
     }
@@ -702,10 +782,7 @@ impl RetryState {
         let next_attempt = Instant::now() + delay;
         let all_unreachable = !self.any_reachable && next_attempt.duration_since(self.started) > UNREACHABLE_TIMEOUT;
         if next_attempt >= self.deadline || all_unreachable {
-            return Err(self
-                .refusal
-                .take()
-                .unwrap_or(Error::Unreachable { failures: std::mem::take(&mut self.failures) }));
+            return Err(self.take_error());
         }
         self.round += 1;
         sleep(delay).await;

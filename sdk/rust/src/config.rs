@@ -1,5 +1,6 @@
 //! The settings that a client connects with.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ pub struct Config {
     pub timeout: Duration,
     /// How connections notice that a node is gone.
     pub keep_alive: KeepAlive,
+    /// The local IP address of the connections. If `None`, the operating system chooses it.
+    pub source: Option<IpAddr>,
 }
 
 impl Config {
@@ -46,6 +49,7 @@ impl Config {
             trust_cache: None,
             timeout: DEFAULT_TIMEOUT,
             keep_alive: KeepAlive::default(),
+            source: None,
         }
     }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 use transport::headers::{
-    AGE_MS_HEADER, CONSISTENCY_HEADER, CONSISTENCY_STALE, CREDENTIAL_EXPIRY_HEADER, INDEX_HEADER, TRUST_SEQUENCE_HEADER,
+    AGE_MS_HEADER, BACKOFF_MS_HEADER, BACKOFF_MS_MAX, CONSISTENCY_HEADER, CONSISTENCY_STALE, CREDENTIAL_EXPIRY_HEADER,
+    INDEX_HEADER, TRUST_SEQUENCE_HEADER,
 };
 
 /// A position in the cluster's history: generation · 2^40 + Raft log index, where the generation increases with each
@@ -58,6 +59,8 @@ pub(crate) struct ObservedHeaders {
     trust_sequence: AtomicU64,
     /// [`CREDENTIAL_EXPIRY_HEADER`] of the last response, or zero if it had none.
     credential_expiry: AtomicU64,
+    /// The last value of [`BACKOFF_MS_HEADER`], or zero. Relayed responses do not have it.
+    backoff_ms: AtomicU64,
 }
 
 impl ObservedHeaders {
@@ -70,6 +73,9 @@ impl ObservedHeaders {
             self.trust_sequence.fetch_max(sequence, Ordering::Relaxed);
         }
         self.credential_expiry.store(parse_header(CREDENTIAL_EXPIRY_HEADER).unwrap_or(0), Ordering::Relaxed);
+        if let Some(millis) = parse_header(BACKOFF_MS_HEADER) {
+            self.backoff_ms.store(millis, Ordering::Relaxed);
+        }
         if let Some(age) = parse_header(AGE_MS_HEADER) {
             self.age_ms.store(age.saturating_add(1), Ordering::Relaxed);
         }
@@ -85,6 +91,11 @@ impl ObservedHeaders {
 
     pub(crate) fn credential_expiry(&self) -> Option<types::Time> {
         Some(self.credential_expiry.load(Ordering::Relaxed)).filter(|expiry| *expiry > 0).map(types::Time)
+    }
+
+    pub(crate) fn backoff(&self) -> Option<Duration> {
+        let millis = self.backoff_ms.load(Ordering::Relaxed).min(BACKOFF_MS_MAX);
+        (millis > 0).then(|| Duration::from_millis(millis))
     }
 
     pub(crate) fn age(&self) -> Option<Duration> {

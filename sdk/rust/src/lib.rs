@@ -28,6 +28,7 @@ mod error;
 mod freshness;
 mod hedge;
 mod retry_policy;
+mod shared_backoff;
 mod svid_auth;
 
 /// Request and response messages for the methods in [`api`].

@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use parking_lot::Mutex;
 use rustix::net::sockopt;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
@@ -45,7 +46,7 @@ pub enum KeepAlive {
 
 impl KeepAlive {
     /// Sets the ping interval and timeout of a channel.
-    pub fn configure_endpoint(self, endpoint: Endpoint) -> Endpoint {
+    fn configure_endpoint(self, endpoint: Endpoint) -> Endpoint {
         let (interval, timeout) = match self {
             Self::Pings => (3, 3),
             Self::Probes => (15, 10),
@@ -56,10 +57,7 @@ impl KeepAlive {
     }
 
     /// Sets the keepalive options of a connected socket.
-    ///
-    /// # Errors
-    /// Fails if the kernel refuses an option.
-    pub fn configure_socket(self, tcp: &TcpStream) -> io::Result<()> {
+    fn configure_socket(self, tcp: &TcpStream) -> io::Result<()> {
         if self == Self::Probes {
             sockopt::set_tcp_keepidle(tcp, Duration::from_secs(2))?;
             sockopt::set_tcp_keepintvl(tcp, Duration::from_secs(1))?;
@@ -104,6 +102,7 @@ pub struct Connector {
     server_name: ServerName<'static>,
     config: Arc<ClientConfig>,
     keep_alive: KeepAlive,
+    source: Option<IpAddr>,
     last_failure: Arc<Mutex<Option<ConnectFailure>>>,
 }
 
@@ -112,13 +111,26 @@ impl Connector {
     #[must_use]
     pub fn new(address: Address, config: Arc<ClientConfig>) -> Self {
         let server_name = address.server_name();
-        Self { address, server_name, config, keep_alive: KeepAlive::default(), last_failure: Arc::default() }
+        Self {
+            address,
+            server_name,
+            config,
+            keep_alive: KeepAlive::default(),
+            source: None,
+            last_failure: Arc::default(),
+        }
     }
 
     /// Sets how its connections notice that the node is gone.
     #[must_use]
     pub fn with_keep_alive(self, keep_alive: KeepAlive) -> Self {
         Self { keep_alive, ..self }
+    }
+
+    /// Sets the local IP address of its connections.
+    #[must_use]
+    pub fn with_source(self, source: Option<IpAddr>) -> Self {
+        Self { source, ..self }
     }
 
     /// Returns the last failure. A successful connection clears it.
@@ -147,13 +159,26 @@ impl Connector {
 
     async fn try_connect(&self) -> Result<TlsStream<TcpStream>, (ConnectFailureKind, io::Error)> {
         let unreachable = |error| (ConnectFailureKind::Unreachable, error);
-        let tcp = TcpStream::connect(self.address.as_str()).await.map_err(unreachable)?;
+        let tcp = self.connect_tcp().await.map_err(unreachable)?;
         tcp.set_nodelay(true).map_err(unreachable)?;
         self.keep_alive.configure_socket(&tcp).map_err(unreachable)?;
         TlsConnector::from(Arc::clone(&self.config))
             .connect(self.server_name.clone(), tcp)
             .await
             .map_err(|error| (classify_error(&error), error))
+    }
+
+    async fn connect_tcp(&self) -> io::Result<TcpStream> {
+        let Some(source) = self.source else { return TcpStream::connect(self.address.as_str()).await };
+        let mut result = Err(io::Error::other(format!("the node has no address that {source} can reach")));
+        for target in tokio::net::lookup_host(self.address.as_str()).await? {
+            if result.is_err() && target.is_ipv4() == source.is_ipv4() {
+                let socket = if source.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+                socket.bind((source, 0).into())?;
+                result = socket.connect(target).await;
+            }
+        }
+        result
     }
 }
 
@@ -171,10 +196,7 @@ pub fn channel(connector: Connector) -> Result<Channel, tonic::transport::Error>
 /// A channel polls its connector only while a call is waiting. If that call is canceled, the handshake would stall,
 /// and its timeout would fail the next call, even if that comes much later and the node is healthy. `attempt` must
 /// have its own timeout, and the channel none.
-///
-/// # Errors
-/// Returns the error of the last attempt.
-pub async fn connect_in_task<T, F>(attempt: impl Fn() -> F) -> io::Result<T>
+async fn connect_in_task<T, F>(attempt: impl Fn() -> F) -> io::Result<T>
 where
     T: Send + 'static,
     F: Future<Output = io::Result<T>> + Send + 'static,

@@ -23,7 +23,7 @@ use rustls::{ClientConfig, CommonState, ServerConfig};
 use types::SpkiHash;
 
 pub use client_verifier::{AnyKeyClientVerifier, PinnedClientVerifier};
-pub use connect::{ConnectFailure, ConnectFailureKind, Connector, KeepAlive, channel, connect_in_task, unix_channel};
+pub use connect::{ConnectFailure, ConnectFailureKind, Connector, KeepAlive, channel, unix_channel};
 pub use identity::{CertificateSlot, Identity, TlsIdentityError};
 pub use pins::PinSet;
 pub use server_verifier::{DangerousRecordingVerifier, PinnedServerVerifier};

@@ -7,7 +7,9 @@ use chancery_client::{Client, ResponseStream};
 use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
+use proto::rpc::RpcChannel as _;
 use serde_json::json;
+use transport::headers::BACKOFF_MS_HEADER;
 use transport::tls::Identity;
 use types::Reason;
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX};
@@ -391,5 +393,24 @@ async fn only_an_agent_in_the_selected_group_is_issued_an_svid() {
         let first = watch.next().await.expect("streams").expect("has a first message");
         assert_eq!(first.node_selectors == ["agent:group:web"], is_member);
     }
+    nodes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backoff_header_is_sent_only_to_agents() {
+    let nodes = Cluster::form(1).await;
+    let (kind, agent_id) = (cluster::JoinTokenKind::Agent.into(), "edge".to_owned());
+    let request = cluster::CreateJoinTokenRequest { kind, agent_id, ..Default::default() };
+    let token = nodes.node_client(0).await.cluster().create_join_token(request).await.expect("create token").token;
+    let identity = Identity::self_signed(&P256Signer::generate(), "agents/edge", now()).expect("build identity");
+    let channel = nodes.channel_as(0, &identity);
+    let agent = nodes.client_as(identity).await;
+    agent.agents().redeem_token(ca::RedeemTokenRequest { token, ..Default::default() }).await.expect("enrolls");
+
+    let watch = channel.server_streaming(ca::WatchRequest::default()).await.expect("opens");
+    assert_eq!(watch.metadata().get(BACKOFF_MS_HEADER).expect("an agent should get the header"), "0");
+    drop(watch);
+    let response = nodes.channel(0).unary(cluster::WhoAmIRequest {}).await.expect("responds");
+    assert!(!response.metadata().contains_key(BACKOFF_MS_HEADER));
     nodes.stop_all().await;
 }

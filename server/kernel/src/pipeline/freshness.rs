@@ -6,7 +6,8 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName};
 use state::State;
 use transport::headers::{
-    AGE_MS_HEADER, CONSISTENCY_HEADER, CONSISTENCY_STALE, CREDENTIAL_EXPIRY_HEADER, INDEX_HEADER, TRUST_SEQUENCE_HEADER,
+    AGE_MS_HEADER, BACKOFF_MS_HEADER, BACKOFF_MS_MAX, CONSISTENCY_HEADER, CONSISTENCY_STALE, CREDENTIAL_EXPIRY_HEADER,
+    INDEX_HEADER, TRUST_SEQUENCE_HEADER,
 };
 use types::limits::CREDENTIAL_EXPIRY_WARNING;
 use types::{Principal, Reason, Refusal, Revision};
@@ -18,6 +19,10 @@ use crate::node::unsealed::UnsealedNode;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Extracts the log index from an index token, which is `generation * 2^40 + index`.
 const INDEX_MASK: u64 = (1 << 40) - 1;
+/// With fewer agents than this, the other nodes can take those of a failed node all at once.
+const LARGE_FLEET_AGENTS_PER_NODE: usize = 1_000;
+/// The rate at which a failed node's agents first try the others.
+const RECONNECTS_PER_MILLISECOND: u64 = 2;
 
 /// A caller's consistency requirements for a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -85,13 +90,20 @@ pub(crate) fn set_age_header(headers: &mut HeaderMap, unsealed: &UnsealedNode) {
     }
 }
 
-/// Warns an operator in the response that its credential expires soon.
-pub(crate) fn set_credential_expiry_header(headers: &mut HeaderMap, state: &State, caller: &Principal) {
+/// Warns an operator that its credential expires soon, and tells an agent how to back off.
+pub(crate) fn set_caller_headers(headers: &mut HeaderMap, state: &State, caller: &Principal) {
     if let Principal::Operator(name) = caller
         && let Some(row) = state.operator(name)
         && row.expires <= state.time().after(CREDENTIAL_EXPIRY_WARNING)
     {
         headers.insert(const { HeaderName::from_static(CREDENTIAL_EXPIRY_HEADER) }, row.expires.0.into());
+    }
+    // Count the enrolled agents, because the number of connected ones is lowest when they are all about to connect.
+    if let Principal::Agent(_) = caller
+        && let Some(agents) = state.agent_count().checked_div(state.nodes().count())
+    {
+        let millis = if agents < LARGE_FLEET_AGENTS_PER_NODE { 0 } else { agents as u64 / RECONNECTS_PER_MILLISECOND };
+        headers.insert(const { HeaderName::from_static(BACKOFF_MS_HEADER) }, millis.min(BACKOFF_MS_MAX).into());
     }
 }
 
@@ -99,8 +111,65 @@ pub(crate) fn set_credential_expiry_header(headers: &mut HeaderMap, state: &Stat
 mod tests {
 
     use http::HeaderValue;
+    use state::{
+        AgentCommand, ClusterCommand, Command, Entry, JoinKind, JoinTokenCommand, NewCluster, NodeInfo, Proposal,
+        RequestOrigin, SealKind,
+    };
+    use types::{AgentName, ClusterId, KeyId, Millis, NodeId, OperatorName, SpkiHash, Time, TokenId, TrustDomain};
 
     use super::*;
+
+    const START: Time = Time(1_800_000_000_000);
+
+    fn root() -> OperatorName {
+        OperatorName::parse("root").expect("valid name")
+    }
+
+    fn apply(state: &mut State, actor: Principal, command: Command) {
+        let preconditions = matches!(actor, Principal::Operator(_)).then(|| state.preconditions(&command, Time::NEVER));
+        let origin = RequestOrigin::default();
+        let proposal = Proposal { actor, at: START, request: None, preconditions, command, origin };
+        let index = state.index() + 1;
+        state.apply(&Entry { index, proposal }).reply.expect("command applies");
+    }
+
+    fn state_with_one_node() -> State {
+        let (peer_address, api_address) = ("127.0.0.1:1".into(), "127.0.0.1:2".into());
+        let init = ClusterCommand::Init(NewCluster {
+            cluster: ClusterId([4; 16]),
+            trust_domain: TrustDomain::parse("example.org").expect("valid name"),
+            cluster_spki: vec![1],
+            cluster_key_wrapped: vec![1],
+            node: NodeId(1),
+            info: NodeInfo { spki: SpkiHash([1; 32]), peer_address, api_address, seals: [SealKind::File].into() },
+            operator: root(),
+            operator_spki: SpkiHash([2; 32]),
+            operator_expires: START.after(types::limits::ENROLLMENT_TTL_MAX),
+            namespace_kek_wrapped: vec![1],
+            namespace_id: KeyId([0; 16]),
+            version: state::VERSION_NEWEST,
+        });
+        let mut state = State::new();
+        apply(&mut state, Principal::LocalAdmin, init.into());
+        state
+    }
+
+    fn enroll_agent(state: &mut State, number: u128) -> Principal {
+        let name = AgentName::parse(&format!("agent-{number}")).expect("valid name");
+        let (id, secret_hash, expires) = (TokenId(number.to_be_bytes()), [3; 32], START.after(Millis::from_hours(1)));
+        let (kind, spki) = (JoinKind::Agent(name.clone()), SpkiHash(crypto::hash::sha256(&id.0)));
+        let create = JoinTokenCommand::Create { id, secret_hash, kind, expires, allowed_namespaces: Vec::new() };
+        apply(state, Principal::Operator(root()), Command::JoinToken(create));
+        let redeem = AgentCommand::RedeemToken { token: id, secret_hash, spki, expires };
+        apply(state, Principal::JoinToken, Command::Agent(redeem));
+        Principal::Agent(name)
+    }
+
+    fn backoff_ms(state: &State, caller: &Principal) -> Option<u64> {
+        let mut headers = HeaderMap::new();
+        set_caller_headers(&mut headers, state, caller);
+        headers.get(BACKOFF_MS_HEADER).map(|value| value.to_str().expect("ASCII").parse().expect("a number"))
+    }
 
     fn parse(pairs: &[(&'static str, &'static str)]) -> Result<ReadOptions, Reason> {
         let mut headers = HeaderMap::new();
@@ -108,6 +177,18 @@ mod tests {
             headers.insert(*name, HeaderValue::from_static(value));
         }
         ReadOptions::from_headers(&headers).map_err(|refusal| refusal.reason)
+    }
+
+    #[test]
+    fn only_agents_of_a_large_fleet_are_told_to_back_off() {
+        let mut state = state_with_one_node();
+        for number in 1..1_000 {
+            let agent = enroll_agent(&mut state, number);
+            assert_eq!(backoff_ms(&state, &agent), Some(0), "{number} agents");
+        }
+        let agent = enroll_agent(&mut state, 1_000);
+        assert_eq!(backoff_ms(&state, &agent), Some(500));
+        assert_eq!(backoff_ms(&state, &Principal::Operator(root())), None);
     }
 
     #[test]

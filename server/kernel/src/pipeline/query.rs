@@ -371,7 +371,7 @@ async fn execute_with_options<T>(
     let result = scope.finish(unsealed, &caller, target.as_ref().ok(), None, result).await?;
     let mut response = Response::new(result);
     freshness::set_index_header(&mut response.headers, &read_state, read_state.index());
-    freshness::set_credential_expiry_header(&mut response.headers, &read_state, &caller.principal);
+    freshness::set_caller_headers(&mut response.headers, &read_state, &caller.principal);
     if stale {
         freshness::set_age_header(&mut response.headers, unsealed);
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use types::{AgentName, Principal, Reason, Refusal};
+use types::{AgentName, Principal, Refusal};
 
 use crate::common::clock::ClockReading;
 use crate::node::stream_wakers::StreamWakers;
@@ -32,6 +32,7 @@ const LEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long an agent waits for its turn to open a stream. In a longer queue, agents would give up as their turn comes.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
+const OPENING_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 static TIMER_EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
@@ -88,8 +89,8 @@ where
     let agent = if let Principal::Agent(name) = &context.caller.principal { Some(name.clone()) } else { None };
     if agent.is_some() {
         let turn = timeout(OPENING_TIMEOUT, context.unsealed.local::<OpeningQueue>().0.lock()).await;
-        let _turn =
-            turn.map_err(|_| Refusal::new(Reason::NodeNotReady, "this node is overloaded: try another node"))?;
+        // A rate limit keeps the agent here. Moving to another node would waste its TLS handshake.
+        let _turn = turn.map_err(|_| Refusal::rate_limited("too many agents are connecting", OPENING_RETRY_DELAY))?;
         daemon::pause_if_overloaded().await;
     }
     let mut wakes = context.unsealed.local::<StreamWakers>().subscribe(&context.caller.principal);

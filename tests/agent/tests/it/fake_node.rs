@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -30,6 +31,7 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
+use transport::headers::BACKOFF_MS_HEADER;
 use transport::join_token::{JoinToken, TokenKind};
 use transport::tls::{AnyKeyClientVerifier, CertificateSlot, Identity, peer_spki_hash, server_config};
 use transport::trust::sign;
@@ -47,16 +49,27 @@ pub(crate) struct Node {
     used_tokens: Arc<Mutex<BTreeSet<TokenId>>>,
     /// How many more requests for the trust document the node answers with `SEALED`.
     pub(crate) sealed_responses: Arc<Mutex<u32>>,
+    pub(crate) controls: Arc<Mutex<Controls>>,
     /// The task that accepts connections.
     accept_task: Arc<Mutex<Option<JoinHandle<()>>>>,
+}
+
+/// The settings and observations of one node, which its peers do not share.
+#[derive(Default)]
+pub(crate) struct Controls {
+    /// The backoff header of `WhoAmI` responses.
+    pub(crate) backoff_ms: Option<u64>,
+    /// The reason with which the node refuses the next `WhoAmI` call.
+    pub(crate) next_refusal: Option<&'static str>,
+    /// The client's address for each accepted connection.
+    pub(crate) sources: Vec<IpAddr>,
+    has_crashed: bool,
 }
 
 impl Node {
     pub(crate) async fn start(cluster: Cluster) -> Self {
         let identity = Identity::self_signed(&P256Signer::generate(), "nodes/1", now()).expect("create TLS identity");
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind listener");
-        let address =
-            Address::parse(&listener.local_addr().expect("get local address").to_string()).expect("parse address");
+        let (listener, address) = listen().await;
         let node = Self {
             cluster,
             key: Arc::new(Mutex::new(P256Signer::generate())),
@@ -65,20 +78,33 @@ impl Node {
             enrolled: Arc::default(),
             used_tokens: Arc::default(),
             sealed_responses: Arc::default(),
+            controls: Arc::default(),
             accept_task: Arc::default(),
         };
-        let tls = server_config(CertificateSlot::new(&node.identity), AnyKeyClientVerifier::required()).expect("TLS");
+        node.serve(listener)
+    }
+
+    /// Starts another node with the same keys and enrolled agents.
+    pub(crate) async fn start_peer(&self) -> Self {
+        let (listener, address) = listen().await;
+        Self { address, controls: Arc::default(), accept_task: Arc::default(), ..self.clone() }.serve(listener)
+    }
+
+    fn serve(self, listener: TcpListener) -> Self {
+        let tls = server_config(CertificateSlot::new(&self.identity), AnyKeyClientVerifier::required()).expect("TLS");
         let acceptor = TlsAcceptor::from(Arc::new(tls));
-        let connections = futures::stream::unfold((listener, acceptor), |(listener, acceptor)| async move {
-            let (tcp, _) = listener.accept().await.ok()?;
-            let connection = acceptor.accept(tcp).await.map(Connection);
-            Some((connection, (listener, acceptor)))
+        let state = (listener, acceptor, Arc::clone(&self.controls));
+        let connections = futures::stream::unfold(state, |(listener, acceptor, controls)| async move {
+            let (tcp, source) = listener.accept().await.ok()?;
+            controls.lock().sources.push(source.ip());
+            let connection = acceptor.accept(tcp).await.map(|tls| Connection(tls, Arc::clone(&controls)));
+            Some((connection, (listener, acceptor, controls)))
         });
-        let router = tonic::transport::Server::builder().add_routes(node.routes());
+        let router = tonic::transport::Server::builder().add_routes(self.routes());
         let server = router.serve_with_incoming(Box::pin(connections));
         let accept_task = tokio::spawn(async move { server.await.expect("serves") });
-        *node.accept_task.lock() = Some(accept_task);
-        node
+        *self.accept_task.lock() = Some(accept_task);
+        self
     }
 
     /// Replaces the cluster key, and returns the hash of the new one.
@@ -94,6 +120,12 @@ impl Node {
         let accept_task = self.accept_task.lock().take().expect("listens");
         accept_task.abort();
         accept_task.await.expect_err("the task should be canceled");
+    }
+
+    /// Stops accepting connections, and breaks the existing ones when they are next used.
+    pub(crate) async fn crash(&self) {
+        self.stop().await;
+        self.controls.lock().has_crashed = true;
     }
 
     pub(crate) fn token(&self) -> JoinToken {
@@ -160,6 +192,12 @@ impl Node {
             ..ca_wire::WatchResponse::default()
         }
     }
+}
+
+async fn listen() -> (TcpListener, Address) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind listener");
+    let address = listener.local_addr().expect("get local address").to_string();
+    (listener, Address::parse(&address).expect("parse address"))
 }
 
 fn refusal(reason: &str) -> Status {
@@ -331,13 +369,21 @@ impl Node {
 
     async fn who_am_i(self, request: Request<wire::WhoAmIRequest>) -> Result<Response<wire::WhoAmIResponse>, Status> {
         self.caller(&request)?;
+        let mut controls = self.controls.lock();
+        if let Some(reason) = controls.next_refusal.take() {
+            return Err(refusal(reason));
+        }
         let principal = "agents/dev".to_owned();
-        Ok(Response::new(wire::WhoAmIResponse { principal, ..wire::WhoAmIResponse::default() }))
+        let mut response = Response::new(wire::WhoAmIResponse { principal, ..wire::WhoAmIResponse::default() });
+        if let Some(millis) = controls.backoff_ms {
+            response.metadata_mut().insert(BACKOFF_MS_HEADER, millis.into());
+        }
+        Ok(response)
     }
 }
 
 /// A TLS connection that exposes the hash of the client's public key.
-struct Connection(TlsStream<TcpStream>);
+struct Connection(TlsStream<TcpStream>, Arc<Mutex<Controls>>);
 
 impl Connected for Connection {
     type ConnectInfo = SpkiHash;
@@ -349,6 +395,9 @@ impl Connected for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
+        if self.1.lock().has_crashed {
+            return Poll::Ready(Err(std::io::ErrorKind::ConnectionReset.into()));
+        }
         Pin::new(&mut self.0).poll_read(cx, out)
     }
 }

@@ -9,6 +9,7 @@
 
 mod enrollment;
 mod ext_authz;
+mod failover;
 mod fake_node;
 mod host;
 mod posture;

@@ -4,16 +4,20 @@
 use std::io::BufRead as _;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use chancery_client::Address;
+use chancery_client::trust::TrustCache;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use types::SpkiHash;
 
-use super::simulated_agent::{Agent, Counters, Shared, TRUST_FETCHES_MAX};
+use super::AGENTS_PER_STEP;
+use super::simulated_agent::{Agent, Counters, Shared};
 use crate::BoxError;
 use crate::child::send_to_parent;
 use crate::load::run_all;
@@ -21,8 +25,7 @@ use crate::usage::Usage;
 
 /// How many enrollments, or other calls of the setup, are in flight.
 pub(super) const CONCURRENCY: usize = 64;
-/// The connections that an agent may have while it looks for a node, and the other open files of a generator.
-const FILES_PER_AGENT: usize = 3;
+/// The open files of a generator, beside each agent's connection to each node.
 const RESERVED_FILES: usize = 256;
 
 /// The fleet, and the generator's share of it.
@@ -35,7 +38,9 @@ pub(super) struct Setup {
     /// The entry with the number `n` belongs to the agent `n % agents`.
     pub(super) entries: usize,
     pub(super) nodes: Vec<SocketAddr>,
-    pub(super) pins: Vec<SpkiHash>,
+    pub(super) cluster_key_hash: SpkiHash,
+    /// The file that holds the trust document.
+    pub(super) trust_cache: PathBuf,
     pub(super) svid_ttl: Duration,
 }
 
@@ -98,7 +103,7 @@ pub(crate) async fn serve() -> Result<(), BoxError> {
         std::io::stdin().lock().lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
     });
     let setup = serde_json::from_str(&lines.recv().await.ok_or("the generator got no setup")?)?;
-    let mut generator = Generator::new(setup)?;
+    let mut generator = Generator::new(setup).await?;
     send_to_parent(&())?;
     while let Some(line) = lines.recv().await {
         generator.execute(serde_json::from_str(&line)?).await?;
@@ -107,20 +112,24 @@ pub(crate) async fn serve() -> Result<(), BoxError> {
 }
 
 impl Generator {
-    fn new(setup: Setup) -> Result<Self, BoxError> {
+    async fn new(setup: Setup) -> Result<Self, BoxError> {
         let indexes = (setup.position..setup.agents).step_by(setup.generators);
-        let connections = indexes.len() * setup.nodes.len().min(FILES_PER_AGENT) + indexes.len().min(TRUST_FETCHES_MAX);
+        let connections = indexes.len() * setup.nodes.len() + indexes.len().min(AGENTS_PER_STEP);
         daemon::raise_open_files_limit(connections + RESERVED_FILES)
             .map_err(|error| format!("{error}; or raise --generators"))?;
+        let nodes = setup.nodes.iter().map(|address| Ok((Address::parse(&address.to_string())?, AtomicU64::new(0))));
         let shared = Arc::new(Shared {
-            nodes: setup.nodes.iter().map(|address| (*address, AtomicU64::new(0))).collect(),
+            nodes: nodes.collect::<Result<_, BoxError>>()?,
             svid_ttl: setup.svid_ttl,
-            trust_fetches: Semaphore::new(TRUST_FETCHES_MAX),
+            cluster_key_hash: setup.cluster_key_hash,
+            trust_cache: TrustCache::new(&setup.trust_cache),
             counters: parking_lot::Mutex::default(),
             retrying: AtomicU64::new(0),
         });
-        let agents = indexes.map(|index| Agent::new(index, Arc::clone(&shared), &setup.pins).map(Arc::new));
-        let agents = agents.collect::<Result<_, _>>()?;
+        let mut agents = Vec::new();
+        for index in indexes {
+            agents.push(Arc::new(Agent::new(index, Arc::clone(&shared)).await?));
+        }
         Ok(Self { setup, shared, agents, watched: Vec::new() })
     }
 

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use chancery_client::Client;
+use chancery_client::trust::TrustCache;
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
 use launcher::Node;
@@ -163,8 +164,10 @@ impl Fleet {
         if connections < wanted {
             println!("note: a node should have {wanted} connections, but its open files allow {connections}");
         }
-        let client = launcher::Cluster::form(&mut nodes, TRUST_DOMAIN).await?.client;
+        let launcher::Cluster { client, key_hash, .. } = launcher::Cluster::form(&mut nodes, TRUST_DOMAIN).await?;
         client.refresh_trust().await?;
+        let trust_cache = TrustCache::new(dir.join("fleet-trust.json"));
+        trust_cache.store(&client.trust_document(), key_hash)?;
         let mut generators = Vec::new();
         for position in 0..size.generators {
             let setup = Setup {
@@ -173,7 +176,8 @@ impl Fleet {
                 agents: size.agents,
                 entries: size.entries,
                 nodes: nodes.iter().map(|node| node.config.listen.api).collect(),
-                pins: client.trust_document().pins().collect(),
+                cluster_key_hash: key_hash,
+                trust_cache: trust_cache.path().to_owned(),
                 svid_ttl: Duration::from_secs(size.svid_seconds),
             };
             let mut generator = Child::start(["fleet-generator"])?;

@@ -1,11 +1,10 @@
 //! A simulated agent. It has its own key, enrollment, source address and TLS connections, and it holds the streams,
 //! sends the reports and renews the SVIDs of a real agent with `mesh.enabled`.
 //!
-//! It calls one node at a time, moves to the next one when that is unavailable, and later returns to its first choice.
-//! After a failure it waits with the agent's backoff, without the SDK's retries within a call.
+//! It calls the nodes through the same client as a real agent, so it retries, hedges and fails over as that does.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -14,25 +13,19 @@ use std::time::{Duration, Instant};
 use access::mesh::MeshChange;
 use agent::Backoff;
 use agent::upstream::{heartbeat_timeout, mesh_request};
-use chancery_client::KeepAlive;
 use chancery_client::api::request_id;
+use chancery_client::trust::TrustCache;
+use chancery_client::{Address, Client, Config, KeepAlive};
 use crypto::sign::P256Signer;
-use hyper_util::rt::TokioIo;
 use launcher::now;
 use parking_lot::Mutex;
 use proto::access::v1::{ReportPostureRequest, ReportTrafficRequest, TrafficOutcome, TrafficRecord};
 use proto::ca::v1::{AckBundleRequest, Posture, RedeemTokenRequest, WatchRequest};
-use proto::cluster::v1::GetTrustDocumentRequest;
-use proto::rpc::RpcChannel as _;
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpSocket;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::ServerName;
-use tonic::transport::{Channel, Endpoint, Uri};
-use transport::tls::{Identity, PinSet, PinnedServerVerifier, client_config, connect_in_task};
-use types::limits::{CALL_TIMEOUT, HANDSHAKE_TIMEOUT, MESH_HEARTBEAT_TIMEOUT};
+use transport::tls::Identity;
+use types::limits::{CALL_TIMEOUT, MESH_HEARTBEAT_TIMEOUT};
 use types::{Scope, SpkiHash};
 
 use crate::BoxError;
@@ -51,15 +44,14 @@ const TRAFFIC_INTERVAL: Duration = Duration::from_secs(3_600 / 17);
 const TRAFFIC_RECORDS_MAX: usize = 128;
 /// The agents' timers are spread evenly over this many phases.
 const PHASES: u32 = 100;
-/// How many agents of a process may have an extra connection to fetch the trust document.
-pub(super) const TRUST_FETCHES_MAX: usize = 500;
 
 /// What all agents of a process share.
 pub(super) struct Shared {
     /// The API address of each node, and how many times it was killed.
-    pub(super) nodes: Vec<(SocketAddr, AtomicU64)>,
+    pub(super) nodes: Vec<(Address, AtomicU64)>,
     pub(super) svid_ttl: Duration,
-    pub(super) trust_fetches: Semaphore,
+    pub(super) cluster_key_hash: SpkiHash,
+    pub(super) trust_cache: TrustCache,
     pub(super) counters: Mutex<Counters>,
     /// The number of workloads that are waiting to repeat a failed request for an SVID.
     pub(super) retrying: AtomicU64,
@@ -84,12 +76,11 @@ pub(super) struct Counters {
 pub(super) struct Agent {
     pub(super) index: usize,
     shared: Arc<Shared>,
-    source: Ipv4Addr,
-    tls: TlsConnector,
+    config: Config,
+    client: Client,
     phase: u32,
-    /// The position of the node that it calls, and its channel to each node.
+    /// The position of the node that its streams should be on.
     node: watch::Sender<usize>,
-    channels: Mutex<BTreeMap<usize, Channel>>,
     /// The node that serves each stream, once that has delivered its first update.
     entries_node: Mutex<Option<NodeProcess>>,
     mesh_node: Mutex<Option<NodeProcess>>,
@@ -132,18 +123,29 @@ pub(super) fn workload_id(number: usize) -> String {
 
 impl Agent {
     /// Creates an agent with a new key. Its first choice is the node at the position `index % nodes`.
-    pub(super) fn new(index: usize, shared: Arc<Shared>, pins: &[SpkiHash]) -> Result<Self, BoxError> {
+    pub(super) async fn new(index: usize, shared: Arc<Shared>) -> Result<Self, BoxError> {
         let identity = Identity::self_signed(&P256Signer::generate(), &format!("agents/{}", agent_id(index)), now())?;
-        let tls = client_config(&identity, PinnedServerVerifier::new(PinSet::new(pins.iter().copied())))?;
-        let number = u32::try_from(index)?;
+        let (number, count) = (u32::try_from(index)?, shared.nodes.len());
+        let mut endpoints: Vec<_> = shared.nodes.iter().map(|(address, _)| address.clone()).collect();
+        endpoints.rotate_left(index % count);
+        // The agents of a node differ in their second choice.
+        if let [_, others @ ..] = endpoints.as_mut_slice() {
+            others.rotate_left(index / count % others.len().max(1));
+        }
+        let config = Config {
+            trust_cache: Some(shared.trust_cache.clone()),
+            timeout: CALL_TIMEOUT.to_std(),
+            keep_alive: KeepAlive::Probes,
+            source: Some(Ipv4Addr::from_bits(FIRST_SOURCE.to_bits() + number).into()),
+            ..Config::new(endpoints, identity, shared.cluster_key_hash)
+        };
         Ok(Self {
             index,
-            node: watch::Sender::new(index % shared.nodes.len()),
+            node: watch::Sender::new(index % count),
             shared,
-            source: Ipv4Addr::from_bits(FIRST_SOURCE.to_bits() + number),
-            tls: TlsConnector::from(Arc::new(tls)),
+            client: Client::connect(config.clone()).await?,
+            config,
             phase: number % PHASES,
-            channels: Mutex::default(),
             entries_node: Mutex::default(),
             mesh_node: Mutex::default(),
             entry_count: AtomicU64::new(0),
@@ -157,25 +159,19 @@ impl Agent {
     /// Redeems a join token, on a connection that is then closed. Retries for up to a minute.
     pub(super) async fn enroll(&self, token: String) -> Result<(), BoxError> {
         let request = RedeemTokenRequest { token, request_id: request_id() };
-        let (client, mut backoff) = (self.connect(self.first_choice()), Backoff::default());
-        for _ in 0..10 {
-            if call(client.unary(request.clone())).await.is_ok() {
-                return Ok(());
-            }
-            backoff.wait().await;
-        }
-        call(client.unary(request)).await.map(drop)
+        let client = Client::connect(self.config.clone()).await?.with_timeout(Duration::from_secs(60));
+        Ok(client.agents().redeem_token(request).await.map(drop)?)
     }
 
     /// Holds both streams and sends the reports. Never returns.
     pub(super) async fn run(self: Arc<Self>) {
         let entries = async {
-            self.fetch_trust_document().await;
-            self.hold_stream(&self.entries_node, |node| self.watch_entries(node)).await;
+            self.record(self.client.refresh_trust().await.map_err(Into::into));
+            self.hold_stream(&self.entries_node, || self.watch_entries()).await;
         };
         let tasks: [futures::future::BoxFuture<'_, ()>; 9] = [
             Box::pin(entries),
-            Box::pin(self.hold_stream(&self.mesh_node, |node| self.watch_mesh(node))),
+            Box::pin(self.hold_stream(&self.mesh_node, || self.watch_mesh())),
             Box::pin(self.rebalance()),
             Box::pin(self.repeat(Report::Posture, agent::PostureConfig::default().interval.to_std())),
             Box::pin(self.repeat(Report::Traffic, TRAFFIC_INTERVAL)),
@@ -194,7 +190,7 @@ impl Agent {
         let (mut due, mut pause, mut expires) = (Instant::now(), half_life.mul_f64(random_fraction()), None);
         loop {
             let (mut backoff, mut has_failed) = (Backoff::default(), false);
-            while !self.succeeds(|channel| Box::pin(self.issue(channel, number))).await {
+            while !self.record(Box::pin(self.issue(number)).await) {
                 self.shared.counters.lock().failed_svid_requests += 1;
                 self.shared.retrying.fetch_add(u64::from(!std::mem::replace(&mut has_failed, true)), SeqCst);
                 backoff.wait().await;
@@ -215,8 +211,7 @@ impl Agent {
     /// Reports traffic from the workload with this number, in a certificate that no node has issued.
     pub(super) async fn report_forgery(&self, number: usize) -> Result<(), BoxError> {
         let records = vec![traffic_record(number, crypto::entropy::array())];
-        let channel = self.channel(*self.node.borrow());
-        call(channel.unary(ReportTrafficRequest { records, ..Default::default() })).await.map(drop)
+        Ok(self.client.mesh().report_traffic(ReportTrafficRequest { records, ..Default::default() }).await.map(drop)?)
     }
 
     /// Whether both streams have delivered their first update, from nodes that were not killed since.
@@ -249,43 +244,32 @@ impl Agent {
         self.revisions.lock().values().copied().max().unwrap_or(0)
     }
 
-    /// Fetches the trust document on a separate connection. A real agent does that when it starts.
-    async fn fetch_trust_document(&self) {
-        let _permit = self.shared.trust_fetches.acquire().await;
-        let (node, request) = (self.first_choice(), GetTrustDocumentRequest::default());
-        if let Err(error) = call(self.connect(node).unary(request)).await {
-            self.handle_failure(node, &error);
-        }
-    }
-
-    /// Runs `watch` on the current node, and again whenever it ends or the agent moves. Never returns.
-    async fn hold_stream<F>(&self, served_by: &Mutex<Option<NodeProcess>>, watch: impl Fn(usize) -> F)
+    /// Runs `watch`, and again whenever it ends. Never returns.
+    async fn hold_stream<F>(&self, served_by: &Mutex<Option<NodeProcess>>, watch: impl Fn() -> F)
     where
         F: Future<Output = Result<(), BoxError>>,
     {
         let (mut backoff, mut moves) = (Backoff::default(), self.node.subscribe());
         loop {
-            let node = *moves.borrow_and_update();
             let result = tokio::select! {
-                result = watch(node) => result,
-                _ = moves.changed() => Ok(()),
+                result = watch() => result,
+                _ = moves.wait_for(|target| served_by.lock().is_some_and(|(node, _)| node != *target)) => Ok(()),
             };
             let process = served_by.lock().take();
-            if process.is_some() {
+            if let Some(process) = process {
                 backoff.reset();
+                let is_lost = result.is_err() && process == self.process(process.0);
+                self.shared.counters.lock().lost_streams += u64::from(is_lost);
             }
-            if let Err(error) = result {
-                self.shared.counters.lock().lost_streams += u64::from(process == Some(self.process(node)));
-                self.handle_failure(node, &error);
-            }
+            self.record(result);
             backoff.wait().await;
         }
     }
 
-    async fn watch_entries(&self, node: usize) -> Result<(), BoxError> {
-        let mut stream = call(self.channel(node).server_streaming(WatchRequest {})).await?;
-        let (process, mut received) = (self.process(node), 0);
-        while let Some(message) = stream.message().await? {
+    async fn watch_entries(&self) -> Result<(), BoxError> {
+        let mut stream = self.client.agents().watch(WatchRequest {}).await?;
+        let (process, mut received) = (self.process_at(stream.address()), 0);
+        while let Some(message) = stream.next().await? {
             received += message.entries.len() as u64;
             if message.has_more {
                 continue;
@@ -298,17 +282,17 @@ impl Agent {
                 self.request(Report::Posture);
             }
             *self.entries_node.lock() = Some(process);
-            self.channels.lock().retain(|other, _| *other == node);
         }
         Err("the node closed the entry stream".into())
     }
 
-    async fn watch_mesh(&self, node: usize) -> Result<(), BoxError> {
+    async fn watch_mesh(&self) -> Result<(), BoxError> {
         let request = mesh_request(agent::MeshConfig::default().max_outage);
-        let mut stream = call(self.channel(node).server_streaming(request)).await?;
-        let (process, mut json) = (self.process(node), Vec::<u8>::new());
+        let mut stream = self.client.mesh().watch(request).await?;
+        let (process, mut json) = (self.process_at(stream.address()), Vec::<u8>::new());
+        self.node.send_replace(process.0);
         let mut time_limit = MESH_HEARTBEAT_TIMEOUT.to_std();
-        while let Some(message) = timeout(time_limit, stream.message()).await?? {
+        while let Some(message) = timeout(time_limit, stream.next()).await?? {
             time_limit = heartbeat_timeout(&request, &message);
             json.extend(message.changes);
             if message.has_more {
@@ -334,14 +318,12 @@ impl Agent {
 
     /// Returns to the first choice whenever the agent has left it, and it serves again. Never returns.
     async fn rebalance(&self) {
-        let (first, mut moves) = (self.first_choice(), self.node.subscribe());
-        while moves.wait_for(|node| *node != first).await.is_ok() {
+        let Some(first) = self.client.addresses().next() else { return };
+        loop {
             sleep(REBALANCE_INTERVAL.mul_f64(0.5 + random_fraction())).await;
-            let channel = self.connect(first);
-            let has_left = *moves.borrow() != first;
-            if has_left && call(channel.unary(GetTrustDocumentRequest::default())).await.is_ok() {
-                self.channels.lock().insert(first, channel);
-                self.node.send_replace(first);
+            let has_left = self.stream_nodes().iter().flatten().any(|(node, _)| *node != self.first_choice());
+            if has_left && self.client.prefer(first).await {
+                self.node.send_replace(self.first_choice());
             }
         }
     }
@@ -369,72 +351,56 @@ impl Agent {
             reporter.due.notified().await;
             sleep(check_interval * self.phase / PHASES).await;
             let (requested, mut backoff) = (reporter.requested.load(SeqCst), Backoff::default());
-            while !self.succeeds(|channel| Box::pin(self.send(channel, kind))).await {
+            while !self.record(Box::pin(self.send(kind)).await) {
                 backoff.wait().await;
             }
             reporter.sent.store(requested, SeqCst);
         }
     }
 
-    async fn send(&self, channel: Channel, kind: Report) -> Result<(), BoxError> {
+    async fn send(&self, kind: Report) -> Result<(), BoxError> {
         match kind {
             Report::Bundle => {
                 let sequence = self.bundle_sequence.load(SeqCst);
                 let request = AckBundleRequest { sequence, request_id: request_id(), ..Default::default() };
-                call(channel.unary(request)).await.map(drop)
+                self.client.agents().ack_bundle(request).await?;
             }
             Report::Posture => {
                 let posture = Some(Posture { os: "debian".to_owned(), ..Default::default() });
                 let request = ReportPostureRequest { posture, request_id: request_id() };
-                call(channel.unary(request)).await.map(drop)
+                self.client.mesh().report_posture(request).await?;
             }
             Report::Revisions => {
                 let revisions = self.revisions.lock().clone();
                 let request = ReportTrafficRequest { revisions: revisions.into_iter().collect(), ..Default::default() };
-                call(channel.unary(request)).await.map(drop)
+                self.client.mesh().report_traffic(request).await?;
             }
             Report::Traffic => {
                 let records: Vec<_> = self.svids.lock().iter().map(|(n, hash)| traffic_record(*n, *hash)).collect();
                 for records in records.chunks(TRAFFIC_RECORDS_MAX) {
                     let request = ReportTrafficRequest { records: records.to_vec(), ..Default::default() };
-                    call(channel.unary(request)).await?;
+                    self.client.mesh().report_traffic(request).await?;
                 }
-                Ok(())
             }
         }
+        Ok(())
     }
 
     /// Requests an SVID for a new key.
-    async fn issue(&self, channel: Channel, number: usize) -> Result<(), BoxError> {
+    async fn issue(&self, number: usize) -> Result<(), BoxError> {
         let request = svid_request(&format!("service-{number}"))?;
-        let response = call(channel.unary(request)).await?;
+        let response = self.client.svids().issue_x509(request).await?;
         let leaf = response.chain.first().ok_or("the node returned no certificate")?;
         self.svids.lock().insert(number, crypto::hash::sha256(leaf));
         Ok(())
     }
 
-    /// Makes one attempt at a call on the current node.
-    async fn succeeds<F>(&self, attempt: impl FnOnce(Channel) -> F) -> bool
-    where
-        F: Future<Output = Result<(), BoxError>>,
-    {
-        let node = *self.node.borrow();
-        attempt(self.channel(node)).await.inspect_err(|error| self.handle_failure(node, error)).is_ok()
-    }
-
-    /// Counts a failure. An agent that has no stream moves on from `node`.
-    fn handle_failure(&self, node: usize, error: &BoxError) {
+    /// Counts a failure, and returns whether `result` is a success.
+    fn record(&self, result: Result<(), BoxError>) -> bool {
+        let Err(error) = result else { return true };
         let mut counters = self.shared.counters.lock();
         (counters.failures, counters.last_failure) = (counters.failures + 1, error.to_string());
-        drop(counters);
-        let next = (node + 1) % self.shared.nodes.len();
-        if next != node && self.stream_nodes() == [None; 2] {
-            self.node.send_if_modified(|current| {
-                let is_current = *current == node;
-                *current = if is_current { next } else { *current };
-                is_current
-            });
-        }
+        false
     }
 
     fn first_choice(&self) -> usize {
@@ -449,30 +415,8 @@ impl Agent {
         [&self.entries_node, &self.mesh_node].map(|process| *process.lock())
     }
 
-    fn channel(&self, node: usize) -> Channel {
-        self.channels.lock().entry(node).or_insert_with(|| self.connect(node)).clone()
-    }
-
-    /// Returns a new channel from this agent's source address. It connects on first use and after every failure.
-    fn connect(&self, node: usize) -> Channel {
-        let (source, node, tls) = (self.source, self.shared.nodes.get(node).map(|node| node.0), self.tls.clone());
-        let attempt = move || {
-            let tls = tls.clone();
-            let handshake = async move {
-                let node = node.ok_or(std::io::ErrorKind::NotFound)?;
-                let socket = TcpSocket::new_v4()?;
-                socket.bind((source, 0).into())?;
-                let tcp = socket.connect(node).await?;
-                tcp.set_nodelay(true)?;
-                KeepAlive::Probes.configure_socket(&tcp)?;
-                tls.connect(ServerName::IpAddress(node.ip().into()), tcp).await.map(TokioIo::new)
-            };
-            async { timeout(HANDSHAKE_TIMEOUT.to_std(), handshake).await? }
-        };
-        let connector = tower::service_fn(move |_: Uri| connect_in_task(attempt.clone()));
-        KeepAlive::Probes
-            .configure_endpoint(Endpoint::from_static("http://localhost"))
-            .connect_with_connector_lazy(connector)
+    fn process_at(&self, address: &Address) -> NodeProcess {
+        self.process(self.shared.nodes.iter().position(|(other, _)| other == address).unwrap_or_default())
     }
 }
 
@@ -490,8 +434,4 @@ fn traffic_record(number: usize, certificate: [u8; 32]) -> TrafficRecord {
 
 fn random_fraction() -> f64 {
     f64::from(u32::from_le_bytes(crypto::entropy::array())) / f64::from(u32::MAX)
-}
-
-async fn call<T>(call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>) -> Result<T, BoxError> {
-    Ok(timeout(CALL_TIMEOUT.to_std(), call).await??.into_inner())
 }

@@ -59,7 +59,7 @@ async fn accept_and_execute(
             }
             Err(refusal) => Err(refusal),
             Ok(mut response) => {
-                freshness::set_credential_expiry_header(&mut response.headers, &unsealed.state(), &caller.principal);
+                freshness::set_caller_headers(&mut response.headers, &unsealed.state(), &caller.principal);
                 Ok(response)
             }
         }

@@ -81,6 +81,12 @@ impl State {
         self.agent_table().get(name)
     }
 
+    /// Returns the number of agents, regardless of their status.
+    #[must_use]
+    pub fn agent_count(&self) -> usize {
+        self.agent_table().len()
+    }
+
     /// Returns a page of agents ordered by name, regardless of their status.
     #[must_use]
     pub fn agents(&self, after: Option<&AgentName>, size: usize) -> Page<(&AgentName, &Agent), AgentName> {

@@ -103,8 +103,9 @@ impl ClusterFacts<'_> {
         }
         let destinations = self.destination_sites();
         if destinations.is_empty() {
-            let text =
-                "there is no backup destination, so losing all nodes loses every key since the last manual backup";
+            let text = "there is no backup destination, so losing all nodes loses every key since the last manual \
+                        backup: run `chancery backup keygen --out backup.key` outside the cluster, and configure \
+                        `[backup]` on every node";
             risks.push(text.to_owned());
         } else {
             if !self.has_backup_log {
@@ -241,7 +242,7 @@ mod tests {
         let cases: [(&str, &str, &[&str]); 8] = [
             ("a, b, c", "backup=s3", &[]),
             ("a, ?", "seal=a backup=s3", &[]),
-            ("a", "new", &["every key since the last manual backup"]),
+            ("a", "new", &["every key since the last manual backup: run `chancery backup keygen"]),
             ("a", "backup=s3 new", &["first backup is not written"]),
             ("a, b", "backup=b", &["destination is in site `b`"]),
             ("a backup=s3, a, a", "", &["no backup destination is configured on node-2, node-3"]),

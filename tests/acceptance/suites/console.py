@@ -1104,9 +1104,13 @@ class Resources(ConsoleTest):
         cluster.cli("role", "grant", api, "deployer", "--cluster-wide")
         cluster.cli("auth", "group", "update", "team", "--add", f"{api}-member/job")
         cluster.cli("role", "grant", "groups/team", "policy-admin", "--namespace", "pay")
-        for path, selector in (("/ns/pay/api-member/job", "unix:uid:0"), ("/ns/pay/{name}/job", "k8s:sa:{name}")):
+        for path, selector, entry in (
+            ("/ns/pay/api-member/job", "unix:uid:0", ""),
+            ("/ns/pay/{name}/job", "k8s:sa:{name}", ""),
+            ("/ns/pay/api-member/{name}", "k8s:sa:{name}", "members"),
+        ):
             tab.open("identities/new?ns=pay")
-            fields = {"Name": path, "Agent": "agents/-", "Selectors": selector}
+            fields = {"Name": path, "Agent": "agents/-", "Selectors": selector, "Entry name": entry}
             self.assert_link_is_refused(tab.submit("Register workload", fields))
         self.follow("identities?ns=pay", "api", "Edit")
         tab.submit("Review changes", {"Hint": "stolen"})

@@ -93,7 +93,7 @@ async fn access_is_listed_with_its_grounds_and_only_to_those_who_may_read_them()
         ("operators/olga conditional", "unless namespaces/pay/policies/p#office forbids"),
         ("operators/fred blocked", "p#never"),
         ("operators/tenant indirect", "role policy-admin"),
-        ("users/corp/dana conditional", "the policies read mfa"),
+        ("users/corp/dana conditional", "depends on the request context: mfa"),
         ("spiffe://test.chancery/ns/default/api allowed", "labels/env=prod"),
     ];
     let lines = review(&admin, who.clone()).await;

@@ -69,6 +69,10 @@ async fn check_entry_and_key_limits(admin: &JsonClient, post: impl AsyncFn(&str,
         let fields = format!("name=/ns/default/{path}&agent=agents/-&selector={selector}");
         assert_outcome(&post("identities/new", &fields).await, is_allowed);
     }
+    let template = "name=/ns/default/sa/{name}&agent=agents/-&selector=k8s:sa:{name}";
+    let unnamed = post("identities/new", template).await;
+    assert!(unnamed.contains("Enter a valid name in Entry name"), "{unnamed}");
+    assert_outcome(&post("identities/new", &format!("{template}&entry=accounts")).await, true);
     assert_outcome(&edit(&post, "entries", "name=namespaces/default/entries/app&set-hint=first").await, true);
     admin.grant(&id("app"), "entry-admin", NAMESPACE).await;
     assert_outcome(&edit(&post, "entries", "name=namespaces/default/entries/app&set-hint=second").await, false);
@@ -106,6 +110,14 @@ async fn check_permit_limits(admin: &JsonClient, post: impl AsyncFn(&str, &str) 
         admin.must("PolicyService.ApplyPolicies", &apply).await;
         let fields = format!("name=/ns/default/{name}&agent=agents/-&selector=unix:uid:0");
         assert_outcome(&post("identities/new", &fields).await, is_allowed);
+    }
+    // Another namespace's policy counts only if its scope covers the workload.
+    admin.must("NamespaceService.CreateNamespace", &json!({"namespaceId": "tenant", "namespace": {}})).await;
+    for (principal, is_allowed) in [("principal", false), (r#"principal in Namespace::"tenant""#, true)] {
+        let policy = format!("permit ({principal}, {grant}, resource);");
+        let apply = json!({"parent": "namespaces/tenant", "changes": {"set": {"permit": policy}}});
+        admin.must("PolicyService.ApplyPolicies", &apply).await;
+        assert_outcome(&post("identities/new", "name=outsider&agent=agents/-&selector=unix:uid:0").await, is_allowed);
     }
 }
 

@@ -116,7 +116,7 @@ fn table(context: &Context, accesses: &[Access], is_for_key: bool, has_all_actio
             "blocked" => Tone::Neutral,
             _ => Tone::Warning,
         };
-        let conditions = access.conditions.join("; ").replace("the policies read ", "depends on the request context: ");
+        let conditions = access.conditions.join("; ");
         let effect = Cell::badge(tone, &access.effect).note(capitalize(&conditions));
         let actions = if has_all_actions { access.actions.join(", ") } else { summarize(&access.actions) };
         [name, effect, Cell::text(actions), Cell::text(access.through.join("; "))]

@@ -205,7 +205,9 @@ impl<'a> Reviewer<'a> {
                 };
                 let mut conditions: Vec<String> = open.map(describe).collect();
                 let read = Vec::from_iter(best.context_read(request));
-                conditions.extend((!read.is_empty()).then(|| format!("the policies read {}", read.join(", "))));
+                if !read.is_empty() {
+                    conditions.push(format!("depends on the request context: {}", read.join(", ")));
+                }
                 (CONDITIONAL, possible, conditions)
             }
             denial => (BLOCKED, best.matching(request), vec![denial.to_string()]),

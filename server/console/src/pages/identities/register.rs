@@ -2,6 +2,7 @@
 
 use axum::response::Response;
 use proto::ca::v1::{CreateEntryRequest, Entry};
+use types::{Action, EntryName};
 
 use super::workload;
 use crate::pages::context::Context;
@@ -28,6 +29,7 @@ pub(crate) async fn show(context: Context) -> Response {
                   namespace. The Agents page shows how to enroll the first one.";
     let selectors = "One on each line, such as unix:uid:1000 or k8s:sa:billing. Every process that matches all of \
                      them gets the identity.";
+    let entry = "Defaults to the last segment of the SPIFFE ID. Required if that segment has a variable.";
     let form = context
         .change_form("Register workload", &format!("chancery entry create --namespace {namespace}"), failure.as_ref())
         .hidden("ns", &namespace)
@@ -35,6 +37,7 @@ pub(crate) async fn show(context: Context) -> Response {
         .field(context.field("agent", "Agent").required().flag("--parent").hint(agents))
         .field(lines("selector", "Selectors").required().flag("--selector").hint(selectors))
         .field(lines("dns", "DNS names").flag("--dns").hint("Optional. One on each line, for its certificate."))
+        .field(context.field("entry", "Entry name").flag("--name").hint(entry))
         .cancel(&IDENTITIES.href(&context));
     Page::detail(IDENTITIES, "Register a workload", &format!("In namespace {namespace}."))
         .change(Vec::new(), form, failure.as_ref())
@@ -43,9 +46,12 @@ pub(crate) async fn show(context: Context) -> Response {
 
 async fn submit(context: &Context, namespace: &str) -> Result<Entry, Failure> {
     let (path, agent) = (workload::path(namespace, context.param("name")), context.param("agent"));
+    let name = Some(context.param("entry")).filter(|name| !name.is_empty()).unwrap_or_else(|| short_name(&path));
+    let name = EntryName::parse(name)
+        .map_err(|error| Failure::invalid(Action::CreateEntry, format!("{error}. Enter a valid name in Entry name")))?;
     let request = CreateEntryRequest {
         parent: parent(namespace),
-        entry_id: short_name(&path).to_owned(),
+        entry_id: name.to_string(),
         entry: Some(Entry {
             path,
             parent_agent: format!("agents/{}", agent.strip_prefix("agents/").unwrap_or(agent)),

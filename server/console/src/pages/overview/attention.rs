@@ -94,11 +94,6 @@ impl Attention {
         self.add_warnings("renewal", &status.expiry_warnings);
         if let Some(survival) = &status.survival {
             self.add_warnings("resilience", &survival.risks);
-            if survival.risks.iter().any(|risk| risk.starts_with("there is no backup destination")) {
-                let step = "to set up backups, run `chancery backup keygen --out backup.key` outside the cluster, and \
-                            configure `[backup]` on every node";
-                self.rows.push([Cell::badge(Tone::Info, "next step"), Cell::prose(step)]);
-            }
         }
     }
 

@@ -44,10 +44,6 @@ pub(super) async fn section(context: &Context) -> Option<Section> {
 
 fn row(expiry: &Expiry) -> [Cell; 4] {
     let kind = Cell::text(capitalize(&expiry.kind.replace('_', " ")));
-    let text = expiry.name.replace('`', "");
-    let name = match text.strip_suffix(')').and_then(|rest| rest.split_once(" (")) {
-        Some((resource, subject)) if expiry.kind == "certificate" => Cell::name(subject).note(resource),
-        _ => Cell::name(&text),
-    };
+    let name = Cell::name(expiry.name.replace('`', ""));
     [Cell::time(expiry.expire_time), kind, name, Cell::prose(&expiry.next_step)]
 }

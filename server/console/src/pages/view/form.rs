@@ -152,11 +152,6 @@ impl Field {
         Self { hint: hint.to_owned(), ..self }
     }
 
-    /// Returns the pieces of the hint, and whether they are code.
-    pub(crate) fn hint_pieces(&self) -> Vec<(&str, bool)> {
-        self.hint.split('`').zip([false, true].into_iter().cycle()).collect()
-    }
-
     /// Returns the height of a text area, in lines.
     pub(crate) fn rows(&self) -> usize {
         (self.value.lines().count() + 1).clamp(3, 24)

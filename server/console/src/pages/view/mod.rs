@@ -127,10 +127,7 @@ impl Part {
 
     /// Creates a warning with a list. Text between backticks is shown as code.
     pub(crate) fn warnings(title: &str, items: &[String]) -> Self {
-        let split = |item: &String| {
-            capitalize(item).split('`').map(str::to_owned).zip([false, true].into_iter().cycle()).collect()
-        };
-        let (title, items) = (title.to_owned(), items.iter().map(split).collect());
+        let (title, items) = (title.to_owned(), items.iter().map(|item| capitalize(item)).collect());
         Self::Notice(Notice { tone: Tone::Warning, title, text: String::new(), items, is_alert: false })
     }
 
@@ -170,8 +167,7 @@ pub(crate) struct Notice {
     pub(crate) tone: Tone,
     pub(crate) title: String,
     pub(crate) text: String,
-    /// The pieces of each list item, and whether they are code.
-    pub(crate) items: Vec<Vec<(String, bool)>>,
+    pub(crate) items: Vec<String>,
     pub(crate) is_alert: bool,
 }
 

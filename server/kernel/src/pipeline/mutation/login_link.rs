@@ -118,3 +118,70 @@ fn check_relabeling(state: &State, namespace: &NamespaceName, current: &Labels) 
 fn denied(change: &str) -> Refusal {
     Refusal::new(Reason::PermissionDenied, format!("the session of a login link cannot {change}: {ADVICE}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use kms::key::ChangeStamp;
+    use kms::vault::VaultSettings;
+    use kms::{Algorithm, KeySettings, MinPeriods, WrappedMaterial};
+    use types::{Budget, KeyId, Millis, Revision, Time};
+
+    use super::*;
+
+    /// Checks whether the change that `update` builds weakens the key that `prepare` sets up.
+    #[track_caller]
+    fn check(prepare: impl FnOnce(&mut Key), update: impl FnOnce(&mut KeyChange), is_weaker: bool) {
+        let periods = MinPeriods { rotation: Millis::ZERO, waiting_period: Millis::ZERO };
+        let material = WrappedMaterial::symmetric(vec![1]);
+        let stamp = ChangeStamp { now: Time(1), revision: Revision(1) };
+        let (mut key, _) =
+            Key::create(KeyId([1; 16]), Algorithm::Aes256Gcm, KeySettings::default(), periods, material, stamp)
+                .unwrap();
+        prepare(&mut key);
+        let mut change = KeyChange::default();
+        assert!(!weakens(&key, &change));
+        update(&mut change);
+        assert_eq!(weakens(&key, &change), is_weaker, "{change:?}");
+    }
+
+    #[test]
+    fn lowering_a_minimum_version_weakens_a_key() {
+        for (new, is_weaker) in [(0, true), (2, true), (3, false), (4, false)] {
+            let vault = Box::new(VaultSettings { min_encryption_version: 3, ..VaultSettings::default() });
+            check(|key| key.min_version = 3, |to| to.min_version = Some(new), is_weaker);
+            check(|key| key.vault = Some(vault), |to| to.min_encryption_version = Some(new), is_weaker);
+        }
+    }
+
+    #[test]
+    fn raising_or_removing_a_usage_limit_weakens_a_key() {
+        for (old, new, is_weaker) in [
+            (Some(100), None, true),
+            (Some(100), Some(101), true),
+            (Some(100), Some(100), false),
+            (Some(100), Some(99), false),
+            (None, Some(100), false),
+        ] {
+            check(|key| key.usage.usage_limit.uses = old, |to| to.usage.usage_limit.uses = Some(new), is_weaker);
+            check(|key| key.usage.usage_limit.bytes = old, |to| to.usage.usage_limit.bytes = Some(new), is_weaker);
+            check(|key| key.usage.rotate_after.uses = old, |to| to.usage.rotate_after.uses = Some(new), is_weaker);
+            check(|key| key.usage.rotate_after.bytes = old, |to| to.usage.rotate_after.bytes = Some(new), is_weaker);
+        }
+    }
+
+    #[test]
+    fn raising_or_removing_a_budget_weakens_a_key() {
+        let budget = |text: &str| Some(text.parse::<Budget>().unwrap());
+        for (old, new, is_weaker) in [
+            (budget("100/1h"), None, true),
+            (budget("100/1h"), budget("101/1h"), true),
+            (budget("100/1h"), budget("100/30m"), true),
+            (budget("100/1h"), budget("100/1h"), false),
+            (budget("100/30m"), budget("99/1h"), false),
+            (None, budget("100/1h"), false),
+        ] {
+            check(|key| key.budget = old, |to| to.budget = Some(new), is_weaker);
+            check(|key| key.shared_budget = old, |to| to.shared_budget = Some(new), is_weaker);
+        }
+    }
+}

@@ -220,9 +220,10 @@ acceptance:
 		python3 -m unittest --verbose $(ACCEPTANCE_ARGS) suites.$(SUITE)
 
 # Records HEAD in tests/baseline/release-X.Y.Z, for the version in Cargo.toml (docs/spec/compatibility.md).
-# Fails if that directory exists.
+# Fails if that directory exists, or if there are uncommitted changes, because the baseline names HEAD as its source.
 baseline: PROFILE = dev
 baseline:
+	@git diff --quiet HEAD || { echo "the baseline must match HEAD: commit your changes first" >&2; exit 2; }
 	cargo test --workspace --locked --test it regenerate_recorded_log -- --ignored
 	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
 	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) python3 tests/acceptance/record_baseline.py

@@ -32,13 +32,18 @@ $(AGE_PREFIX)/bin/age:
 
 # Runs every test that `cargo test` ignores: the slow ones, and those that need root or other programs. A missing
 # prerequisite fails. Functions named `regenerate_*` overwrite fixtures, and `child_process_main` is run by other tests.
-# The tests that run each benchmark once need LONG_TESTS=1.
+# NIGHTLY_TESTS need LONG_TESTS=1. They are one run of each benchmark, the longest third-party test, the secret scan that
+# must first fill a Raft log, and variants of `leader_crashes_lose_no_acknowledged_writes` and
+# `key_changes_apply_once_at_every_crash_point`.
+NIGHTLY_TESTS = _benchmarks_run third_party_clients_work_with_real_cluster snapshots_contain_no_secrets \
+	random_node_crashes_lose_no_acknowledged_writes key_versions_survive_crashes_and_retries \
+	_applies_once_despite_leader_crashes
 test-ignored: PROFILE = dev
 test-ignored: test-tools age
 	$(BUILD) --bin chancery
 	disk=$$(mktemp -d) && mount -t tmpfs -o size=4m tmpfs $$disk && trap "umount -l $$disk; rmdir $$disk" EXIT && \
 		CHANCERY_SMALL_DISK=$$disk $(TEST_ENV) cargo test --workspace --locked --no-fail-fast --tests -- \
-		--ignored --skip ::regenerate_ --skip ::child_process_main $(if $(LONG_TESTS),,--skip _benchmarks_run)
+		--ignored --skip ::regenerate_ --skip ::child_process_main $(if $(LONG_TESTS),,$(addprefix --skip ,$(NIGHTLY_TESTS)))
 
 # Installs what the ignored tests and CI's fault scenarios need. Requires root, Debian or Ubuntu, and Python 3.
 TEST_VENV = $(CURDIR)/target/tools/test-venv

@@ -1,5 +1,8 @@
 //! Server integration tests. They share one test binary, and run nodes in-process with real sockets and files.
 
+// Tests start in alphabetical order. The prefix starts the longest one first, so that it does not run alone at the end.
+#[path = "single_admin/mod.rs"]
+mod a_single_admin;
 mod access_review;
 mod acme;
 mod admin_recovery;
@@ -64,7 +67,6 @@ mod seal_unseal;
 mod security_events;
 mod shared_resources;
 mod shutdown;
-mod single_admin;
 mod streaming_encryption;
 mod subjects;
 mod support;

@@ -212,8 +212,12 @@ async fn node_killed_at_any_rotation_step_recovers() {
         (RotationStep::InUse, false),
         (RotationStep::OldKeyDeleted, true),
     ];
-    for (round, (step, kill_leader)) in steps.into_iter().enumerate() {
+    // `make nightly` sets `LONG_TESTS`. Every second step still includes kills of the leader and of a follower.
+    let stride = if std::env::var_os("LONG_TESTS").is_some() { 1 } else { 2 };
+    let mut last_epoch = 1;
+    for (round, (step, kill_leader)) in steps.into_iter().step_by(stride).enumerate() {
         let epoch = u32::try_from(round).expect("small") + 2;
+        last_epoch = u64::from(epoch);
         let client = cluster.client().await;
         let leader = cluster.leader().await;
         let victim = if kill_leader { leader } else { (leader + 1) % 3 };
@@ -227,7 +231,7 @@ async fn node_killed_at_any_rotation_step_recovers() {
         wait_for_active_epoch(&client, epoch).await;
         assert_decrypts(&cluster.node_client(victim).await, &ciphertext).await;
     }
-    wait_for_only_epoch(&cluster, 3, 9).await;
+    wait_for_only_epoch(&cluster, 3, last_epoch).await;
     cluster.stop_all().await;
 }
 

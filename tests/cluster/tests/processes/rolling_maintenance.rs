@@ -10,10 +10,7 @@ use proto::kms::v1 as kms;
 use types::Reason;
 
 use crate::crash_under_load::{LoadState, check_versions, start_readers, write};
-use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, must, status, wait_until};
-
-/// Number of leadership transfers to make.
-const TRANSFERS: usize = 12;
+use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, must, short_or_long, status, wait_until};
 
 /// Each transfer takes one term and reaches its target, and no write fails. A transfer that fell back to an election
 /// timeout would often elect another node, or use more terms.
@@ -23,7 +20,8 @@ async fn leadership_transfer_takes_one_term_and_fails_no_write() {
     let client = cluster.client().await;
     let key = create_key(&client, "orders").await;
     let first_term = status(&client).await.expect("get status").term;
-    for round in 0..TRANSFERS {
+    let transfers = short_or_long(6_usize, 12);
+    for round in 0..transfers {
         let leader = cluster.leader(&client).await;
         let target = (leader + 1 + round % 2) % 3;
         let stop = Arc::new(AtomicBool::new(false));
@@ -47,7 +45,7 @@ async fn leadership_transfer_takes_one_term_and_fails_no_write() {
         writer.await.expect("should finish").expect("writes");
     }
     let terms = status(&client).await.expect("get status").term - first_term;
-    assert!(terms <= TRANSFERS as u64, "{TRANSFERS} transfers took {terms} terms");
+    assert!(terms <= transfers as u64, "{transfers} transfers took {terms} terms");
 
     let unknown_target = wire::TransferLeaderRequest { node: 9, ..Default::default() };
     let (reason, text) = expect_refusal(client.cluster().transfer_leader(unknown_target).await);
@@ -91,7 +89,7 @@ async fn rolling_restart_causes_no_client_errors() {
     let writers: Vec<_> = (0..2).map(|n| tokio::spawn(write(client.clone(), n, Arc::clone(&load)))).collect();
     // Restart the leader last, as an operator would. It is drained while it is still the leader.
     let leader = cluster.leader(&client).await;
-    for node in [(leader + 1) % 3, (leader + 2) % 3, leader] {
+    for node in [(leader + 1) % 3, (leader + 2) % 3, leader].into_iter().skip(short_or_long(1, 0)) {
         let number = (node + 1).to_string();
         let drained = cluster.cli(&cluster.root, &["cluster", "drain", &number]);
         assert!(drained.status.success(), "{}", String::from_utf8_lossy(&drained.stderr));

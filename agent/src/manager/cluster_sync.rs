@@ -91,6 +91,7 @@ pub(crate) async fn acknowledge_bundles<U: Upstream>(
         match latest.filter(|latest| !is_acknowledged(latest)) {
             Some((trust, latest)) => {
                 subscribers.wait_for_delivery(latest).await;
+                tokio::time::sleep(upstream.report_delay()).await;
                 match upstream.acknowledge(latest).await {
                     Ok(()) => {
                         acknowledged = Some((trust, latest));

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use ca::{DnsName, Serial};
 use chancery_client::{Client, Error};
@@ -258,6 +259,10 @@ impl Upstream for GrpcUpstream {
             }
         });
         Ok(self.placement.track(StreamKind::Mesh, node, updates))
+    }
+
+    fn report_delay(&self) -> Duration {
+        self.client().report_delay()
     }
 
     async fn report_traffic(&self, report: &TrafficReport) -> Result<TrafficReceipt, UpstreamError> {

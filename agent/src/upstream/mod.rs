@@ -15,6 +15,7 @@ pub(crate) mod wire;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use ca::{DnsName, Serial};
 use crypto::SecretBytes;
@@ -155,6 +156,11 @@ pub trait Upstream: Send + Sync + 'static {
         &self,
         report: &TrafficReport,
     ) -> impl Future<Output = Result<TrafficReceipt, UpstreamError>> + Send;
+
+    /// Returns a random delay for a report that all agents may have to send at once. It is zero in a small fleet.
+    fn report_delay(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Keeps the list of nodes current, and moves the streams to a node that is new or has come back. Never returns.
     fn rebalance(&self) -> impl Future<Output = ()> + Send {

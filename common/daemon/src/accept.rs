@@ -5,10 +5,6 @@ use std::time::Duration;
 
 /// The pause after a failed accept, which usually means that the process has too many open files.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The process counts as overloaded while tokio's global queue holds more tasks than this.
-const OVERLOAD_QUEUE_DEPTH: usize = 512;
-/// Short enough that a full accept queue is served within the timeout of a handshake.
-const OVERLOAD_PAUSE: Duration = Duration::from_millis(5);
 
 /// Calls `accept` until it returns a connection whose peer `identify` accepts. Other connections are closed. An error
 /// is logged with the name of the `listener` and only delays the loop.
@@ -37,32 +33,12 @@ where
     }
 }
 
-/// Sleeps briefly if many tasks are waiting for a thread. A loop that starts work for new clients calls this each time.
-/// Otherwise that work starves the established clients, which then time out and reconnect too.
-pub async fn pause_if_overloaded() {
-    if tokio::runtime::Handle::current().metrics().global_queue_depth() > OVERLOAD_QUEUE_DEPTH {
-        tokio::time::sleep(OVERLOAD_PAUSE).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use parking_lot::Mutex;
     use tokio::time::Instant;
 
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn pauses_only_while_many_tasks_wait() {
-        for (tasks, pause) in [(OVERLOAD_QUEUE_DEPTH + 1, OVERLOAD_PAUSE), (1, Duration::ZERO)] {
-            // Tasks from another thread enter the global queue.
-            let runtime = tokio::runtime::Handle::current();
-            std::thread::spawn(move || (0..tasks).for_each(|_| drop(runtime.spawn(async {})))).join().expect("spawns");
-            let started = Instant::now();
-            pause_if_overloaded().await;
-            assert_eq!(started.elapsed(), pause);
-        }
-    }
 
     #[tokio::test(start_paused = true)]
     async fn errors_pause_and_rejected_peers_are_skipped() {

@@ -33,7 +33,7 @@ use crate::error::{Error, NodeFailure, NodeFailureKind};
 use crate::freshness::{IndexToken, ObservedHeaders, ReadOptions};
 use crate::hedge::{HedgePolicy, HedgedAttempts};
 use crate::retry_policy::{RetryDecision, backoff, classify, most_informative, timed_out};
-use crate::shared_backoff::{Failure, SharedBackoff};
+use crate::shared_backoff::{Failure, REPORT_DELAY_BACKOFFS, SharedBackoff, jitter};
 
 /// How long to keep retrying when no endpoint accepts connections. Such an outage is not a failover, so waiting for the
 /// call's full timeout would not help.
@@ -261,6 +261,13 @@ impl Client {
     #[must_use]
     pub fn staleness(&self) -> Option<Duration> {
         self.observed.age()
+    }
+
+    /// Returns a random time by which to delay a call that many clients would make at once, such as the report of a
+    /// change that they all received. It is zero unless the caller is an agent in a large fleet, and at most 32 seconds.
+    #[must_use]
+    pub fn report_delay(&self) -> Duration {
+        self.observed.backoff().map_or(Duration::ZERO, |backoff| jitter(backoff * REPORT_DELAY_BACKOFFS))
     }
 
     fn with_nodes(&self, nodes: Arc<[Arc<NodeConnection>]>) -> Self {
@@ -525,9 +532,8 @@ impl Client {
             self.backoff.lock().record_success();
             return Ok(Some(&node.address));
         };
-        let jitter = f64::from(u16::from_le_bytes(crypto::entropy::array())) / f64::from(u16::MAX);
         let failure = Failure::of(&decision, hedging == Hedging::Stream);
-        if self.backoff.lock().record_failure(failure, started, backoff.mul_f64(jitter)) {
+        if self.backoff.lock().record_failure(failure, started, jitter(backoff)) {
             let _ = self.preferred.compare_exchange(index, (index + 1) % count, Ordering::Relaxed, Ordering::Relaxed);
         }
         // The nodes that were not tried may be reachable.

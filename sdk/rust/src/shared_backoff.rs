@@ -11,6 +11,8 @@ use types::Reason;
 use crate::error::NodeFailureKind;
 use crate::retry_policy::RetryDecision;
 
+/// Reports are spread over this many backoffs, so that a node receives about 250 a second.
+pub(crate) const REPORT_DELAY_BACKOFFS: u32 = 8;
 const DOUBLINGS_MAX: u32 = 5;
 /// A slow node is left only after this many failures in a row, because a new connection costs far more than a call.
 /// Keepalives notice a node that is dead or hangs.
@@ -84,6 +86,11 @@ impl SharedBackoff {
             }
         }
     }
+}
+
+/// Returns a random duration of up to `max`.
+pub(crate) fn jitter(max: Duration) -> Duration {
+    max.mul_f64(f64::from(u16::from_le_bytes(crypto::entropy::array())) / f64::from(u16::MAX))
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use access::traffic::TICK;
 use tokio::time::Instant;
-use types::Scope;
 use types::limits::TRAFFIC_RECORDS_MAX;
 
 use super::MeshHandle;
@@ -33,7 +32,12 @@ pub(crate) async fn report_traffic<U: Upstream>(upstream: Arc<U>, mesh: MeshHand
             has_ticked.store(true, Ordering::Relaxed);
         }
     };
-    tokio::join!(tick, report_periodically(&*upstream, &mesh, &has_ticked), send_acknowledgments(&*upstream, &mesh));
+    tokio::join!(
+        tick,
+        report_decisions(&*upstream, &mesh, &has_ticked),
+        report_revisions(&*upstream, &mesh),
+        send_acknowledgments(&*upstream, &mesh)
+    );
 }
 
 /// Tries once to report all decisions, after [`report_traffic`] has stopped. The host may never come back.
@@ -68,22 +72,12 @@ async fn send_acknowledgments<U: Upstream>(upstream: &U, mesh: &MeshHandle) {
     }
 }
 
-async fn report_periodically<U: Upstream>(upstream: &U, mesh: &MeshHandle, has_ticked: &AtomicBool) {
-    let (mut backoff, mut reported) = (Backoff::default(), BTreeMap::new());
-    let (mut with_allowed, mut revisions_due) = (false, Instant::now());
+async fn report_decisions<U: Upstream>(upstream: &U, mesh: &MeshHandle, has_ticked: &AtomicBool) {
+    let (mut backoff, mut with_allowed) = (Backoff::default(), false);
     loop {
         tokio::time::sleep(DENIAL_INTERVAL).await;
-        let now = Instant::now();
-        if mesh.0.is_new_stream.swap(false, Ordering::Relaxed) || now >= revisions_due {
-            reported.clear();
-            revisions_due = now + REVISION_INTERVAL;
-        }
         with_allowed |= has_ticked.swap(false, Ordering::Relaxed);
-        let result = match send_revisions(upstream, mesh, &mut reported).await {
-            Ok(()) => send_records(upstream, mesh, with_allowed).await,
-            failed => failed,
-        };
-        if let Err(error) = result {
+        if let Err(error) = send_records(upstream, mesh, with_allowed).await {
             tracing::warn!(%error, "cannot report traffic; retrying");
             backoff.wait().await;
             continue;
@@ -93,18 +87,30 @@ async fn report_periodically<U: Upstream>(upstream: &U, mesh: &MeshHandle, has_t
     }
 }
 
-async fn send_revisions<U: Upstream>(
-    upstream: &U,
-    mesh: &MeshHandle,
-    reported: &mut BTreeMap<Scope, u64>,
-) -> Result<(), UpstreamError> {
-    let revisions = mesh.current().map(|policy| policy.revisions()).unwrap_or_default();
-    if !revisions.is_empty() && revisions != *reported {
-        let report = TrafficReport { revisions, ..TrafficReport::default() };
-        upstream.report_traffic(&report).await?;
-        *reported = report.revisions;
+async fn report_revisions<U: Upstream>(upstream: &U, mesh: &MeshHandle) {
+    let enforced = || mesh.current().map(|policy| policy.revisions()).unwrap_or_default();
+    let (mut backoff, mut reported, mut due) = (Backoff::default(), BTreeMap::new(), Instant::now());
+    loop {
+        tokio::time::sleep(DENIAL_INTERVAL).await;
+        if mesh.0.is_new_stream.swap(false, Ordering::Relaxed) || Instant::now() >= due {
+            reported.clear();
+            due = Instant::now() + REVISION_INTERVAL;
+        }
+        if enforced() == reported {
+            continue;
+        }
+        tokio::time::sleep(upstream.report_delay()).await;
+        let report = TrafficReport { revisions: enforced(), ..TrafficReport::default() };
+        if !report.revisions.is_empty()
+            && let Err(error) = upstream.report_traffic(&report).await
+        {
+            tracing::warn!(%error, "cannot report the enforced policy revisions; retrying");
+            backoff.wait().await;
+            continue;
+        }
+        backoff.reset();
+        reported = report.revisions;
     }
-    Ok(())
 }
 
 /// Sends the due records in batches. Those that the cluster did not take are counted again, as are the remaining ones

@@ -28,6 +28,7 @@ struct ScriptedUpstream {
     acknowledged: Mutex<Vec<u64>>,
     /// The count of each record in the reports.
     counts: Mutex<Vec<u64>>,
+    report_delay: Duration,
 }
 
 impl Upstream for ScriptedUpstream {
@@ -62,6 +63,9 @@ impl Upstream for ScriptedUpstream {
             return Err(UpstreamError::Refused("evicted".to_owned()));
         }
         Ok(futures::stream::iter(self.updates.clone()).map(Ok).boxed())
+    }
+    fn report_delay(&self) -> Duration {
+        self.report_delay
     }
     async fn report_traffic(&self, report: &TrafficReport) -> Result<TrafficReceipt, UpstreamError> {
         self.acknowledged.lock().push(report.acknowledged);
@@ -226,6 +230,20 @@ async fn requested_acknowledgment_is_sent_at_once_and_retried() {
     let report = report_traffic(Arc::clone(&upstream), mesh);
     assert!(tokio::time::timeout(Duration::from_millis(900), report).await.is_err(), "the task never returns");
     assert_eq!(*upstream.acknowledged.lock(), [7, 7]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_fleet_delays_revisions_but_not_denials() {
+    for (seconds, reports) in [(20, 1), (40, 2)] {
+        let mesh = MeshHandle::with_policy(policy_with(Vec::new()));
+        mesh.record(denial("pay/api", 1));
+        let (answers, report_delay) = (Mutex::new(vec![Ok(Vec::new()); 2].into()), Duration::from_secs(30));
+        let upstream = Arc::new(ScriptedUpstream { answers, report_delay, ..ScriptedUpstream::default() });
+        let report = report_traffic(Arc::clone(&upstream), mesh);
+        assert!(tokio::time::timeout(Duration::from_secs(seconds), report).await.is_err(), "the task never returns");
+        assert_eq!(*upstream.counts.lock(), [1]);
+        assert_eq!(upstream.acknowledged.lock().len(), reports, "reports within {seconds} s");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,7 +20,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// The last report that the cluster accepted.
 struct Reported {
     posture: Posture,
-    uptime: Duration,
+    /// The uptime at which it must be repeated.
+    due: Duration,
     /// Replaced on every reconnect. The agent may then have enrolled again, which removes its posture.
     trust: Option<Arc<Trust>>,
 }
@@ -38,11 +39,13 @@ pub(crate) async fn report_posture<U: Upstream>(
         let posture = tokio::task::spawn_blocking(move || host::read_posture(&root)).await.unwrap_or_default();
         let trust = view.borrow().snapshot.as_ref().map(|snapshot| Arc::clone(snapshot.trust()));
         let uptime = clock::uptime();
-        let is_known = reported.as_ref().is_some_and(|last| {
-            last.posture == posture
-                && uptime.saturating_sub(last.uptime) < config.interval.to_std()
-                && last.trust.as_ref().map(Arc::as_ptr) == trust.as_ref().map(Arc::as_ptr)
-        });
+        if let Some(last) = &mut reported
+            && last.trust.as_ref().map(Arc::as_ptr) != trust.as_ref().map(Arc::as_ptr)
+        {
+            last.due = last.due.min(uptime + upstream.report_delay());
+            last.trust.clone_from(&trust);
+        }
+        let is_known = reported.as_ref().is_some_and(|last| last.posture == posture && uptime < last.due);
         if !is_known {
             // A failed call may still have been applied, so the previous report is no longer known to be stored.
             reported = None;
@@ -52,7 +55,7 @@ pub(crate) async fn report_posture<U: Upstream>(
                 continue;
             }
             backoff.reset();
-            reported = Some(Reported { posture, uptime, trust });
+            reported = Some(Reported { posture, due: uptime + config.interval.to_std(), trust });
         }
         tokio::time::sleep(CHECK_INTERVAL.min(config.interval.to_std())).await;
     }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use daemon::{ConnectionLimiter, LimitedStream, Source};
+use daemon::{ConnectionLimiter, LimitedStream, OverloadThrottle, Source};
 use kernel::http::ApiConnection;
 use kernel::node::Node;
 use kernel::node::drain::Drain;
@@ -108,11 +108,12 @@ pub(super) async fn accept_until(
         limiter.admit(Source::from_ip(source.ip()), tcp)
     };
     let identify = |tcp: &TcpStream, source: SocketAddr| (!is_closed_by_peer(tcp)).then_some(source);
+    let throttle = OverloadThrottle::default();
     while let Some((tcp, source)) =
         closing.run_until_cancelled(daemon::accept(limiter.name(), || listener.accept(), identify)).await
     {
         serve(admit(tcp, source).await, source);
-        daemon::pause_if_overloaded().await;
+        throttle.wait_for_turn().await;
     }
     // Closing the port would reset the connections in its accept queue, which a load balancer counts as established.
     let queued: Vec<_> = listener

@@ -7,8 +7,8 @@ use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
 use types::{AgentName, Principal, Refusal};
 
 use crate::common::clock::ClockReading;
@@ -30,8 +30,7 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(50);
 /// How long a stream with heartbeats waits for the lease, so that a brief loss does not make all agents reconnect.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long an agent waits for its turn to open a stream. In a longer queue, agents would give up as their turn comes.
-const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
+/// When an agent should try again if too many are waiting to open a stream.
 const OPENING_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 static TIMER_EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -87,11 +86,9 @@ where
 {
     context.node.drain.check()?;
     let agent = if let Principal::Agent(name) = &context.caller.principal { Some(name.clone()) } else { None };
-    if agent.is_some() {
-        let turn = timeout(OPENING_TIMEOUT, context.unsealed.local::<OpeningQueue>().0.lock()).await;
+    if agent.is_some() && !context.unsealed.local::<OpeningQueue>().0.wait_for_turn().await {
         // A rate limit keeps the agent here. Moving to another node would waste its TLS handshake.
-        let _turn = turn.map_err(|_| Refusal::rate_limited("too many agents are connecting", OPENING_RETRY_DELAY))?;
-        daemon::pause_if_overloaded().await;
+        return Err(Refusal::rate_limited("too many agents are connecting", OPENING_RETRY_DELAY));
     }
     let mut wakes = context.unsealed.local::<StreamWakers>().subscribe(&context.caller.principal);
     wakes.mark_changed();
@@ -116,7 +113,7 @@ where
 
 /// Orders the agents that are opening a stream.
 #[derive(Default)]
-struct OpeningQueue(Mutex<()>);
+struct OpeningQueue(daemon::OverloadThrottle);
 
 /// When one stream is checked.
 struct Schedule {

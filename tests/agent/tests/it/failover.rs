@@ -1,6 +1,7 @@
 //! Tests of the SDK's failover between two fake nodes over TLS, with and without the backoff header.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use agent_tests::{Cluster, now};
 use chancery_client::{Client, Config};
@@ -53,5 +54,15 @@ async fn client_with_backoff_fails_over_and_keeps_its_source_address() {
         let mut sources = node.controls.lock().sources.clone();
         sources.dedup();
         assert_eq!(sources, [source]);
+    }
+}
+
+#[tokio::test]
+async fn report_delay_follows_the_backoff_header() {
+    for (backoff_ms, seconds) in [(0, 0), (1_000, 8), (u64::MAX, 32)] {
+        let (_first, _second, client) = start(Some(backoff_ms), None).await;
+        let longest = (0..100).map(|_| client.report_delay()).max().expect("not empty");
+        let limit = Duration::from_secs(seconds);
+        assert!((limit / 2..=limit).contains(&longest), "{longest:?} with a backoff of {backoff_ms}");
     }
 }

@@ -350,6 +350,14 @@ impl Agent {
         loop {
             reporter.due.notified().await;
             sleep(check_interval * self.phase / PHASES).await;
+            let is_immediate = match kind {
+                Report::Traffic => true,
+                Report::Posture => reporter.sent.load(SeqCst) == 0,
+                Report::Bundle | Report::Revisions => false,
+            };
+            if !is_immediate {
+                sleep(self.client.report_delay()).await;
+            }
             let (requested, mut backoff) = (reporter.requested.load(SeqCst), Backoff::default());
             while !self.record(Box::pin(self.send(kind)).await) {
                 backoff.wait().await;

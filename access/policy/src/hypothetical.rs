@@ -12,6 +12,7 @@ use types::{
     Role, SpiffeId, Time, UserId,
 };
 
+use crate::entities::resource_party;
 use crate::names;
 use crate::request::{Context, EndUser, HttpRequest, Request, Resource, VaultRequest};
 use crate::roles::{AGENT, ANY_AUTHENTICATED, JOIN_TOKEN};
@@ -52,14 +53,7 @@ pub fn parse(principal: &str, action: &str, resource: &str) -> Result<(Principal
         Principal::AcmeAccount(..) => Kind::AcmeAccount,
         _ => Kind::Operator,
     };
-    let resource_kind = match resource {
-        Resource::Cluster => Kind::Cluster,
-        Resource::Namespace(_) => Kind::Namespace,
-        Resource::Key { .. } => Kind::Key,
-        Resource::Alias(..) => Kind::Alias,
-        Resource::Entry { .. } => Kind::Entry,
-        Resource::Service(..) => Kind::Service,
-    };
+    let resource_kind = resource_party(&resource).uid.kind;
     for (part, kind, kinds) in
         [("principal", principal_kind, &declaration.principals), ("resource", resource_kind, &declaration.resources)]
     {

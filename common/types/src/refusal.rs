@@ -199,9 +199,8 @@ fn shorten(mut message: String) -> String {
     const ELLIPSIS: &str = "...";
     if message.len() > REFUSAL_MESSAGE_BYTES_MAX {
         let keep = (REFUSAL_MESSAGE_BYTES_MAX - ELLIPSIS.len()) / 2;
-        let start = (0..=keep).rfind(|&index| message.is_char_boundary(index)).unwrap_or(0);
-        let end = (message.len() - keep..message.len()).find(|&index| message.is_char_boundary(index));
-        message.replace_range(start..end.unwrap_or(message.len()), ELLIPSIS);
+        let middle = message.floor_char_boundary(keep)..message.ceil_char_boundary(message.len() - keep);
+        message.replace_range(middle, ELLIPSIS);
         message.shrink_to_fit();
     }
     message

@@ -85,20 +85,7 @@ impl From<Generation> for u64 {
     }
 }
 
-impl TryFrom<u64> for Sequence {
-    type Error = OutOfRange;
-    fn try_from(number: u64) -> Result<Self, OutOfRange> {
-        if number < 1 << (GENERATION_BITS + INDEX_BITS) { Ok(Self(number)) } else { Err(OutOfRange(number)) }
-    }
-}
-
 impl std::fmt::Display for Generation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
-impl std::fmt::Display for Sequence {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.0)
     }
@@ -123,13 +110,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sequence_increases_across_restores_and_round_trips() {
+    fn sequence_increases_across_restores() {
         let second = Generation::FIRST.next().expect("second generation");
         let late = Sequence::new(Generation::FIRST, Revision(u64::MAX));
         let early = Sequence::new(second, Revision(7));
         assert!(late < early, "every sequence of a later generation must be greater");
         assert_eq!(early.get(), second.0 << 40 | 7);
-        assert_eq!(Sequence::try_from(early.get()), Ok(early));
     }
 
     #[test]
@@ -137,6 +123,5 @@ mod tests {
         let last = Generation::try_from((1 << 13) - 1).expect("last generation");
         assert_eq!(last.next(), Err(OutOfRange(1 << 13)));
         assert!(Sequence::new(last, Revision(u64::MAX)).get() < 1 << 53);
-        assert_eq!(Sequence::try_from(1 << 53), Err(OutOfRange(1 << 53)));
     }
 }

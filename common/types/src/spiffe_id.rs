@@ -204,19 +204,7 @@ impl std::fmt::Debug for SpiffeId {
     }
 }
 
-impl TryFrom<String> for TrustDomain {
-    type Error = SpiffeIdError;
-    fn try_from(text: String) -> Result<Self, SpiffeIdError> {
-        Self::parse(&text)
-    }
-}
-
-impl From<TrustDomain> for String {
-    fn from(domain: TrustDomain) -> Self {
-        domain.0.as_ref().to_owned()
-    }
-}
-
+crate::string_conversions!(TrustDomain, SpiffeIdError);
 crate::string_conversions!(SpiffeId, SpiffeIdError);
 
 #[cfg(test)]

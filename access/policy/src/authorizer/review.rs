@@ -8,7 +8,6 @@ use types::{Action, NamespaceName, Principal, Role};
 use super::{Authorizer, counts_for};
 use crate::assumption::Assumption;
 use crate::attributes::Attributes;
-use crate::cache::Cache;
 use crate::entities::{principal_party, resource_party};
 use crate::policy_set::PolicySet;
 use crate::request::Request;
@@ -30,13 +29,10 @@ impl Authorizer {
     #[must_use]
     pub fn assuming(&self, assumption: Assumption) -> Self {
         Self {
-            slices: Cache::new(),
-            decisions: Cache::new(),
-            cluster: Arc::clone(&self.cluster),
-            namespace: self.namespace.clone(),
             trust_domain: self.trust_domain.clone(),
             path_prefixes: self.path_prefixes.clone(),
             assumption: Some(assumption),
+            ..Self::new(Arc::clone(&self.cluster), self.namespace.clone())
         }
     }
 

@@ -5,10 +5,9 @@ use kernel::common::etag::etag;
 use kernel::node::unsealed::effective_time;
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::Mutation;
-use kernel::pipeline::query::Query;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
-use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::approval::{approval_response, parse_name, step_to_wire, to_wire};
 use kernel::wire::filter::list_page;
@@ -38,12 +37,12 @@ fn is_hidden(state: &State, id: Revision, caller: &Caller) -> bool {
 impl Mutation<AccessFeature> for wire::ApproveRequest {
     request_fields!(dry);
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (spki, signature) = (self.spki.clone(), self.signature.clone());
         Ok(Command::Approval(ApprovalCommand::Approve { approval: parse_name(&self.name)?, spki, signature }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
         approval_response(context.state, parse_name(&self.name)?)
     }
 }
@@ -57,15 +56,11 @@ impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
         vec![Access::new(if is_own { Action::CreateApproval } else { Action::DeleteApproval }, target)]
     }
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::Approval(ApprovalCommand::Delete { approval: parse_name(&self.name)?, action: Self::ACTION }))
     }
 
-    fn response(
-        &self,
-        _context: &mutation::MutationContext<'_>,
-        reply: &Reply,
-    ) -> Result<wire::DeleteApprovalResponse, Refusal> {
+    fn response(&self, _context: &MutationContext<'_>, reply: &Reply) -> Result<Self::Output, Refusal> {
         Ok(wire::DeleteApprovalResponse { signature_withdrawn: matches!(reply, Reply::Done) })
     }
 }
@@ -73,17 +68,13 @@ impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
 impl Mutation<AccessFeature> for wire::SetApprovalRulesRequest {
     request_fields!(dry);
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let missing = || Refusal::invalid("`rules` is missing: specify how many approvals a change requires");
         let rules = self.rules.as_ref().ok_or_else(missing)?;
         context.require_etag(&rules.etag, ApprovalCommand::SetRules { required: rules.required_approvals }.into())
     }
 
-    fn response(
-        &self,
-        context: &mutation::MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::ApprovalRules, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ApprovalRules, Refusal> {
         Ok(rules(context.state))
     }
 }
@@ -94,7 +85,7 @@ impl Query<AccessFeature> for wire::GetApprovalRequest {
         &[Action::CreateApproval]
     }
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Approval, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::Approval, Detail), Refusal> {
         let (state, caller) = (&context.state, context.caller);
         if caller.authorization.allowed_action() != Some(Action::GetApproval)
             && !is_requester(state, &self.name, caller)
@@ -111,10 +102,7 @@ impl Query<AccessFeature> for wire::GetApprovalRequest {
 }
 
 impl Query<AccessFeature> for wire::ListApprovalsRequest {
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::ListApprovalsResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| text.parse().ok())?;
         let size = page::size(self.page_size)?;
         let (state, now) = (&context.state, effective_time(&context.state));
@@ -125,15 +113,13 @@ impl Query<AccessFeature> for wire::ListApprovalsRequest {
             state::Page { items, next }.map(|(id, row)| to_wire(state, id, row))
         })?;
         let detail = Detail::new().count("items", listing.items.len() as u64);
-        Ok((
-            wire::ListApprovalsResponse { approvals: listing.items, next_page_token: page::token(listing.next) },
-            detail,
-        ))
+        let next_page_token = page::token(listing.next);
+        Ok((wire::ListApprovalsResponse { approvals: listing.items, next_page_token }, detail))
     }
 }
 
 impl Query<AccessFeature> for wire::GetApprovalRulesRequest {
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ApprovalRules, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ApprovalRules, Detail), Refusal> {
         Ok((rules(&context.state), Detail::new()))
     }
 }

@@ -41,8 +41,7 @@ impl Mutation<AccessFeature> for wire::SetIdentityProviderRequest {
                 return Err(Refusal::new(Reason::PreconditionFailed, text));
             }
         }
-        context
-            .require_etag(&requested.etag, Command::IdentityProvider(IdentityProviderCommand::Set { name, provider }))
+        context.require_etag(&requested.etag, IdentityProviderCommand::Set { name, provider }.into())
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::IdentityProvider, Refusal> {
@@ -73,10 +72,7 @@ impl Mutation<AccessFeature> for wire::DeleteIdentityProviderRequest {
 }
 
 impl Query<AccessFeature> for wire::ListIdentityProvidersRequest {
-    async fn execute(
-        self,
-        context: &QueryContext<'_>,
-    ) -> Result<(wire::ListIdentityProvidersResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| IdentityProviderName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
         let page = list_page(&self.filter, "chancery.access.v1.IdentityProvider", size, after, |after, size| {
@@ -162,12 +158,7 @@ fn to_wire(state: &State, name: &IdentityProviderName, row: &rows::IdentityProvi
         accept_bearer_jwts: provider.accepts_bearer_jwts,
         mesh_audiences: provider.mesh_audiences,
         signals_audience: provider.signals_audience.unwrap_or_default(),
-        status: if state.is_provider_quarantined(name) {
-            wire::IdentityProviderStatus::Quarantined
-        } else {
-            status(row)
-        }
-        .into(),
+        status: status(state, name, row).into(),
         fetch_error: row.fetch_error.clone().unwrap_or_default(),
         update_time: time::timestamp(row.updated),
         etag: etag(state, row.set_revision),
@@ -177,7 +168,10 @@ fn to_wire(state: &State, name: &IdentityProviderName, row: &rows::IdentityProvi
     }
 }
 
-fn status(row: &rows::IdentityProvider) -> wire::IdentityProviderStatus {
+fn status(state: &State, name: &IdentityProviderName, row: &rows::IdentityProvider) -> wire::IdentityProviderStatus {
+    if state.is_provider_quarantined(name) {
+        return wire::IdentityProviderStatus::Quarantined;
+    }
     let has_usable_key = TokenIssuer::count_usable_keys(&row.config.keys).is_ok_and(|count| count > 0);
     match (has_usable_key, &row.fetch_error) {
         (true, None) => wire::IdentityProviderStatus::Ready,

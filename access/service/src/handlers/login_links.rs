@@ -63,11 +63,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginLinkRequest {
         Ok(Command::AccessToken(AccessTokenCommand::CreateLink { id, token, code_hash }))
     }
 
-    fn response(
-        &self,
-        context: &MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::CreateLoginLinkResponse, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let id = derive_id(context);
         let row = context.state.access_token(&id).filter(|row| row.revoked.is_none()).ok_or_else(rejected)?;
         let link = row.link.ok_or_else(rejected)?;
@@ -105,11 +101,7 @@ impl Mutation<AccessFeature> for wire::RedeemLoginLinkRequest {
         Ok(Command::AccessToken(AccessTokenCommand::RedeemLink { id, code_hash }))
     }
 
-    fn response(
-        &self,
-        context: &MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::RedeemLoginLinkResponse, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let id = context.caller.token.ok_or_else(rejected)?;
         let (token, grant) = reveal(context, id, self.validate_only)?;
         let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());

@@ -9,10 +9,9 @@ use kernel::node::Node;
 use kernel::node::activity_flush::flush_all_nodes;
 use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{Mutation, Prepared};
-use kernel::pipeline::query::Query;
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
+use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
-use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
@@ -49,30 +48,23 @@ impl Mutation<AccessFeature> for wire::CreateNamespaceRequest {
         NamespaceName::parse(&self.namespace_id).map(Target::Namespace).map_err(resource_name::invalid_name)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let name = NamespaceName::parse(&self.namespace_id).map_err(resource_name::invalid_name)?;
         let settings =
             cluster::parse_namespace_settings(self.namespace.as_ref().unwrap_or(&wire::Namespace::default()))?;
         let kek_wrapped = context.keyring.generate_namespace_key(context.state.root_epoch(), &name)?;
-        Ok(Command::Namespace(NamespaceCommand::Create {
-            name,
-            id: KeyId(crypto::entropy::array()),
-            settings,
-            kek_wrapped,
-        }))
+        Ok(NamespaceCommand::Create { name, id: KeyId(crypto::entropy::array()), settings, kek_wrapped }.into())
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
-        namespace_response(
-            context.state,
-            &NamespaceName::parse(&self.namespace_id).map_err(resource_name::invalid_name)?,
-        )
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
+        let name = NamespaceName::parse(&self.namespace_id).map_err(resource_name::invalid_name)?;
+        namespace_response(context.state, &name)
     }
 }
 
 /// Returns the name and the new values of the namespace to update.
 fn parse_update(request: &wire::UpdateNamespaceRequest) -> Result<(NamespaceName, &wire::Namespace), Refusal> {
-    let missing = || Refusal::new(types::Reason::InvalidArgument, "`namespace` is missing");
+    let missing = || Refusal::invalid("`namespace` is missing");
     let namespace = request.namespace.as_ref().ok_or_else(missing)?;
     Ok((resource_name::namespace(&namespace.name)?, namespace))
 }
@@ -84,17 +76,15 @@ impl Mutation<AccessFeature> for wire::UpdateNamespaceRequest {
         parse_update(self).map(|(ns, _)| Target::Namespace(ns))
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (name, namespace) = parse_update(self)?;
         let row = context.state.namespace(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &name))?;
         check_etag(context.state, &namespace.etag, row.settings_revision.unwrap_or_default())?;
-        Ok(Command::Namespace(NamespaceCommand::Update {
-            name,
-            settings: cluster::apply_settings_update(self, &row.settings)?,
-        }))
+        let settings = cluster::apply_settings_update(self, &row.settings)?;
+        Ok(NamespaceCommand::Update { name, settings }.into())
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
         namespace_response(context.state, &parse_update(self)?.0)
     }
 }
@@ -106,12 +96,12 @@ impl Mutation<AccessFeature> for wire::ReleaseNamespaceRequest {
         resource_name::namespace(&self.name).map(Target::Namespace)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let name = check_namespace_etag(context.state, &self.name, &self.etag)?;
-        Ok(Command::Namespace(NamespaceCommand::Release { name }))
+        Ok(NamespaceCommand::Release { name }.into())
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
         namespace_response(context.state, &resource_name::namespace(&self.name)?)
     }
 }
@@ -130,19 +120,14 @@ impl Mutation<AccessFeature> for wire::DestroyNamespaceRequest {
         Ok(Prepared::default())
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let name = check_namespace_etag(context.state, &self.name, &self.etag)?;
         let waiting_period =
             self.waiting_period.as_ref().map(|period| parse_duration("waiting_period", period)).transpose()?;
-        Ok(Command::Namespace(NamespaceCommand::Destroy {
-            name,
-            waiting_period,
-            urgent: self.erase_now,
-            force: self.force,
-        }))
+        Ok(NamespaceCommand::Destroy { name, waiting_period, urgent: self.erase_now, force: self.force }.into())
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
         namespace_response_with_receipt(context.state, &resource_name::namespace(&self.name)?)
     }
 }
@@ -154,12 +139,12 @@ impl Mutation<AccessFeature> for wire::RestoreNamespaceRequest {
         resource_name::namespace(&self.name).map(Target::Namespace)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let name = check_namespace_etag(context.state, &self.name, &self.etag)?;
-        Ok(Command::Namespace(NamespaceCommand::Restore { name }))
+        Ok(NamespaceCommand::Restore { name }.into())
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
         namespace_response(context.state, &resource_name::namespace(&self.name)?)
     }
 }
@@ -169,16 +154,13 @@ impl Query<AccessFeature> for wire::GetNamespaceRequest {
         resource_name::namespace(&self.name).map(Target::Namespace)
     }
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Namespace, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::Namespace, Detail), Refusal> {
         Ok((namespace_response_with_receipt(&context.state, &resource_name::namespace(&self.name)?)?, Detail::new()))
     }
 }
 
 impl Query<AccessFeature> for wire::ListNamespacesRequest {
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::ListNamespacesResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| NamespaceName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
         let page = list_page(&self.filter, "chancery.cluster.v1.Namespace", size, after, |after, size| {

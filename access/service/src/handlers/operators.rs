@@ -4,10 +4,9 @@ use audit::Detail;
 use kernel::common::resource_name;
 use kernel::node::unsealed::effective_time;
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::Mutation;
-use kernel::pipeline::query::Query;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
-use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::{page, principals};
@@ -34,7 +33,7 @@ impl Mutation<AccessFeature> for wire::EnrollOperatorRequest {
         parse_operator_name(&self.operator_id).map(Target::Operator)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         if crypto::sign::point_from_spki(&self.spki).is_none() {
             let text =
                 "`spki` must be the DER SubjectPublicKeyInfo of an ECDSA P-256 key: see `chancery auth operator key`";
@@ -48,7 +47,7 @@ impl Mutation<AccessFeature> for wire::EnrollOperatorRequest {
         }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
         operator_response(context.state, &parse_operator_name(&self.operator_id)?)
     }
 }
@@ -60,13 +59,13 @@ impl Mutation<AccessFeature> for wire::RevokeOperatorRequest {
         resource_name::operator(&self.name).map(Target::Operator)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let name = check_may_change(context, resource_name::operator(&self.name)?)?;
         let command = OperatorCommand::EnsureRevoked { name, with_secrets: self.revoke_secrets };
         context.require_etag(&self.etag, Command::Operator(command))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, reply: &Reply) -> Result<wire::Operator, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::Operator, Refusal> {
         let name = resource_name::operator(&self.name)?;
         let remaining_access = match reply {
             Reply::Count(revoked) => Some(remaining_access(context.state, &name, *revoked)),
@@ -100,16 +99,12 @@ impl Mutation<AccessFeature> for wire::SuspendOperatorRequest {
         resource_name::operator(&self.name).map(Target::Operator)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(
-            &self.etag,
-            Command::Operator(OperatorCommand::Suspend {
-                name: check_may_change(context, resource_name::operator(&self.name)?)?,
-            }),
-        )
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let name = check_may_change(context, resource_name::operator(&self.name)?)?;
+        context.require_etag(&self.etag, OperatorCommand::Suspend { name }.into())
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
         operator_response(context.state, &resource_name::operator(&self.name)?)
     }
 }
@@ -121,16 +116,12 @@ impl Mutation<AccessFeature> for wire::ResumeOperatorRequest {
         resource_name::operator(&self.name).map(Target::Operator)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(
-            &self.etag,
-            Command::Operator(OperatorCommand::Resume {
-                name: check_may_change(context, resource_name::operator(&self.name)?)?,
-            }),
-        )
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let name = check_may_change(context, resource_name::operator(&self.name)?)?;
+        context.require_etag(&self.etag, OperatorCommand::Resume { name }.into())
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
         operator_response(context.state, &resource_name::operator(&self.name)?)
     }
 }
@@ -142,27 +133,19 @@ impl Mutation<AccessFeature> for wire::RenewOperatorRequest {
         resource_name::operator(&self.name).map(Target::Operator)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let expires = effective_time(context.state).after(principals::parse_enrollment_ttl(self.ttl.as_ref())?);
-        context.require_etag(
-            &self.etag,
-            Command::Operator(OperatorCommand::Renew {
-                name: check_may_change(context, resource_name::operator(&self.name)?)?,
-                expires,
-            }),
-        )
+        let name = check_may_change(context, resource_name::operator(&self.name)?)?;
+        context.require_etag(&self.etag, OperatorCommand::Renew { name, expires }.into())
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
         operator_response(context.state, &resource_name::operator(&self.name)?)
     }
 }
 
 impl Query<AccessFeature> for wire::ListOperatorsRequest {
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::ListOperatorsResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| OperatorName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
         let page = list_page(&self.filter, "chancery.cluster.v1.Operator", size, after, |after, size| {
@@ -175,7 +158,7 @@ impl Query<AccessFeature> for wire::ListOperatorsRequest {
 
 /// Returns `name` if the caller may change that operator's credential. Otherwise a principal that a policy permits to
 /// manage operators could take over an admin's name, or lock an admin out.
-fn check_may_change(context: &mutation::MutationContext<'_>, name: OperatorName) -> Result<OperatorName, Refusal> {
+fn check_may_change(context: &MutationContext<'_>, name: OperatorName) -> Result<OperatorName, Refusal> {
     let operator = Principal::Operator(name.clone());
     if context.state.has_admin_role(&operator) {
         check_may_manage_admin(context, &operator, context.state.is_admin(&name))?;

@@ -159,11 +159,7 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
         renewable_command(context, caller.principal.clone(), authentication, origin, ttl, max_expires)
     }
 
-    fn response(
-        &self,
-        context: &MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::CreateAccessTokenResponse, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let id = derive_id(context);
         let (token, grant) = reveal(context, id, self.validate_only)?;
         let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());
@@ -266,11 +262,7 @@ impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
         Ok(AccessTokenCommand::Create { id, token }.into())
     }
 
-    fn response(
-        &self,
-        context: &MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::CreateScimTokenResponse, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let id = derive_id(context);
         let (token, grant) = reveal(context, id, self.validate_only)?;
         Ok(wire::CreateScimTokenResponse { token, name: token_name(id), expire_time: time::timestamp(grant.expires) })
@@ -314,11 +306,7 @@ impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
         command.map(Command::AccessToken).map_err(Refusal::invalid)
     }
 
-    fn response(
-        &self,
-        _context: &MutationContext<'_>,
-        reply: &Reply,
-    ) -> Result<wire::RevokeAccessTokensResponse, Refusal> {
+    fn response(&self, _context: &MutationContext<'_>, reply: &Reply) -> Result<Self::Output, Refusal> {
         match reply {
             Reply::Count(count) => Ok(wire::RevokeAccessTokensResponse { revoked_count: *count }),
             _ => Err(Refusal::new(Reason::Internal, "the revocation returned no count")),

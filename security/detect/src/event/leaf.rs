@@ -28,11 +28,7 @@ impl Event {
         };
         let operation = reader.text(r#","action":""#)?.to_owned();
         let resource = reader.text(r#","resource":""#)?.to_owned();
-        let outcome = match reader.text(r#","outcome":""#)? {
-            "allow" => Outcome::Allow,
-            "deny" => Outcome::Deny,
-            _ => Outcome::Fail,
-        };
+        let outcome = Outcome::parse(reader.text(r#","outcome":""#)?).unwrap_or(Outcome::Fail);
         let reason = reader.text(r#","reason":""#).unwrap_or_default().to_owned();
         reader.text(r#","request_id":""#);
         let address = reader.text(r#","source":""#).and_then(|source| source.parse::<SocketAddr>().ok());

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use serde_json::Value;
 use types::detection::{Evidence, EvidenceSource};
 use types::limits::EVIDENCE_TEXT_BYTES_MAX;
-use types::{Action, Time};
+use types::{Action, Time, named_enum};
 
 pub(crate) use self::audit::WAS_ALLOWED;
 
@@ -53,24 +53,26 @@ pub(crate) struct EdgeRates {
     pub(crate) plateau: u64,
 }
 
-/// The kind of an [`Event`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum EventKind {
-    /// A call to an API.
-    Api,
-    /// Requests or connections between services, as an agent reported them.
-    Traffic,
+named_enum! {
+    /// The kind of an [`Event`].
+    pub enum EventKind {
+        /// A call to an API.
+        Api = "api",
+        /// Requests or connections between services, as an agent reported them.
+        Traffic = "traffic",
+    }
 }
 
-/// The result of an [`Event`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Outcome {
-    /// It succeeded.
-    Allow,
-    /// It was refused because of the subject's permissions or status.
-    Deny,
-    /// It was permitted, but failed.
-    Fail,
+named_enum! {
+    /// The result of an [`Event`].
+    pub enum Outcome {
+        /// It succeeded.
+        Allow = "allow",
+        /// It was refused because of the subject's permissions or status.
+        Deny = "deny",
+        /// It was permitted, but failed.
+        Fail = "fail",
+    }
 }
 
 impl Event {

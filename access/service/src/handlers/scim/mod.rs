@@ -259,9 +259,7 @@ fn parse_id(id: &str) -> Result<String, Refusal> {
 fn display_name(text: &str) -> String {
     let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
     let mut name: String = printable.take(USER_NAME_BYTES_MAX).collect();
-    while name.len() > USER_NAME_BYTES_MAX {
-        name.pop();
-    }
+    name.truncate(name.floor_char_boundary(USER_NAME_BYTES_MAX));
     name
 }
 

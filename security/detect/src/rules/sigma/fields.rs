@@ -83,7 +83,7 @@ impl<'a> Fields<'a> {
             "src_endpoint.ip" if event.kind != EventKind::Traffic => text(event.address?.to_string()),
             "status" => text(if recorded() == Outcome::Allow { "Success" } else { "Failure" }),
             "status_code" => text(&event.reason),
-            "unmapped.outcome" => text(outcome_name(recorded())),
+            "unmapped.outcome" => text(recorded().as_str()),
             "time" => number(event.at.0),
             "metadata.log_name" => text(event.id.split_once('/')?.0),
             _ => event.detail(path.strip_prefix(DETAIL_PREFIX)?).map(EventValue::from),
@@ -96,11 +96,8 @@ impl rsigma_eval::Event for Fields<'_> {
         let event = self.event;
         match path {
             "subject" => text(subject::name(event)),
-            "kind" => text(match event.kind {
-                EventKind::Api => "api",
-                EventKind::Traffic => "traffic",
-            }),
-            "outcome" => text(outcome_name(event.outcome)),
+            "kind" => text(event.kind.as_str()),
+            "outcome" => text(event.outcome.as_str()),
             "method" => text(event.method()),
             "target" => text(event.target()),
             "attempt" => text(attempt(event)),
@@ -138,14 +135,6 @@ fn text<'a>(text: impl Into<Cow<'a, str>>) -> Option<EventValue<'a>> {
 
 fn number(number: u64) -> Option<EventValue<'static>> {
     Some(EventValue::Int(i64::try_from(number).unwrap_or(i64::MAX)))
-}
-
-const fn outcome_name(outcome: Outcome) -> &'static str {
-    match outcome {
-        Outcome::Allow => "allow",
-        Outcome::Deny => "deny",
-        Outcome::Fail => "fail",
-    }
 }
 
 /// Describes what the subject tried, so that retries are equal. Of a path, only the first segment counts, because the

@@ -7,8 +7,8 @@ use types::{Action, Principal, Reason, Time};
 
 use super::expression::Matcher;
 use super::fields::Fields;
-use crate::Event;
 use crate::rules::subject::SHARED_PRINCIPALS;
+use crate::{Event, EventKind, Outcome};
 
 /// Checks the matcher of one value. The values of details and the names of resources are not known.
 ///
@@ -36,9 +36,9 @@ pub(super) fn check(field: &str, matcher: &Matcher) -> Result<(), &'static str> 
             "use an error reason such as `PERMISSION_DENIED`",
         ),
         ("outcome" | "unmapped.outcome", _) => {
-            (["allow", "deny", "fail"].into_iter().any(accepts), "use allow, deny or fail")
+            (Outcome::ALL.map(Outcome::as_str).into_iter().any(accepts), "use allow, deny or fail")
         }
-        ("kind", _) => (["api", "traffic"].into_iter().any(accepts), "use api or traffic"),
+        ("kind", _) => (EventKind::ALL.map(EventKind::as_str).into_iter().any(accepts), "use api or traffic"),
         ("address" | "src_endpoint.ip", Matcher::Equals(text)) => {
             (is_address(text), "use one address in its shortest form, or `|cidr` with a network")
         }

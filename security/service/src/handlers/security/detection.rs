@@ -134,10 +134,8 @@ impl Mutation<SecurityFeature> for wire::CreateWindowRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let name = window_name(&self.name)?;
-        Ok(window_to_wire(
-            &name,
-            context.state.window(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Window, &name))?,
-        ))
+        let row = context.state.window(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Window, &name))?;
+        Ok(window_to_wire(&name, row))
     }
 }
 

@@ -16,6 +16,7 @@ use proto::security::v1 as wire;
 use state::State;
 use types::{NamespaceName, NodeId, Principal, Reason, Refusal, ResourceKind};
 
+use super::findings::list_target;
 use super::status::leader_progress;
 use crate::SecurityFeature;
 
@@ -36,10 +37,7 @@ impl RelayedQuery<SecurityFeature> for wire::GetServiceGraphRequest {
 
 impl Query<SecurityFeature> for wire::GetServiceGraphRequest {
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        if self.parent.is_empty() {
-            return Ok(Target::Cluster);
-        }
-        resource_name::namespace(&self.parent).map(Target::Namespace)
+        list_target(&self.parent)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ServiceGraph, Detail), Refusal> {

@@ -38,10 +38,8 @@ impl Mutation<SecurityFeature> for wire::UndoResponseRequest {
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::Response(ResponseCommand::Undo {
-            id: parse_id(&self.name, "responses")?,
-            reason: self.reason.clone(),
-        }))
+        let id = parse_id(&self.name, "responses")?;
+        Ok(ResponseCommand::Undo { id, reason: self.reason.clone() }.into())
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Response, Refusal> {

@@ -158,14 +158,14 @@ fn parse_ttl(request: &wire::GrantRoleRequest) -> Result<Option<Millis>, Refusal
     Ok(ttl)
 }
 
-/// Encodes a binding as a page token. The principal comes last, because a user's name can contain spaces.
+/// Encodes a binding as a page token. Each part has its own line, because labels and user names can contain spaces.
 fn page_token(binding: &Binding) -> String {
     let Binding { principal, role, scope } = binding;
-    format!("{role} {scope} {principal}")
+    format!("{role}\n{scope}\n{principal}")
 }
 
 fn parse_page_token(text: &str) -> Option<Binding> {
-    let mut parts = text.splitn(3, ' ').map(str::to_owned);
+    let mut parts = text.splitn(3, '\n').map(str::to_owned);
     let (role, scope, principal) = (parts.next()?, parts.next()?, parts.next()?);
     cluster::parse_binding(Some(&wire::Binding { principal, role, scope, ..Default::default() })).ok()
 }
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn page_token_round_trips_for_every_kind_of_principal() {
-        let scope = Scope::parse("namespaces/pay/labels/env=prod,team=a").expect("valid scope");
+        let scope = Scope::parse("namespaces/pay/labels/env=prod,team=a b").expect("valid scope");
         for principal in ["operators/alice", "agents/web-1", "spiffe://td/ns/a/b", "users/corp/Al Ice", "groups/sre"] {
             let principal = Principal::parse(principal).expect("valid principal");
             let binding = Binding { principal, role: Role::KeyUser, scope: scope.clone() };

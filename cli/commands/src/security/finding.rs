@@ -11,6 +11,7 @@ use cli_common::output::fields::{format_fields, full_time, or_dash, rfc3339, tab
 use cli_common::output::{Columns, Table, counted, printable};
 use cli_common::{Context, Failure, ResultExt as _};
 use types::detection::{Severity, Verdict};
+use types::shell::shell_quote;
 use types::{Millis, Reason};
 
 use super::response::steps_text;
@@ -226,18 +227,18 @@ fn next_commands(finding: &Finding) -> Vec<String> {
     let agent = source.map(|source| source.split('/').take(2).collect::<Vec<_>>().join("/"));
     let principal = agent.as_ref().unwrap_or(&finding.subject);
     // An attacker may have chosen the subject, and the line is meant to be pasted into a shell.
-    let principal = printable(principal).replace('\'', r"'\''");
+    let principal = shell_quote(&printable(principal));
     let counted_since = finding.incident.as_ref().and_then(|incident| incident.start_time.as_ref());
     let start = counted_since.into_iter().chain(&finding.first_event_time).min_by_key(|time| time.seconds);
     let since = rfc3339(start).map(|time| format!(" --since {time}")).unwrap_or_default();
-    let mut commands = vec![format!("chancery audit search --principal '{principal}'{since}")];
+    let mut commands = vec![format!("chancery audit search --principal {principal}{since}")];
     let revoke = finding.incident.iter().map(|incident| printable(&incident.revoke_command));
     commands.extend(revoke.filter(|command| !command.is_empty()));
     let is_login = types::SpiffeId::parse(&finding.subject).is_ok_and(|id| id.login_role().is_some());
     if is_login && commands.iter().any(|command| command.starts_with("chancery auth token revoke")) {
         commands
             .push("# If the thief can log in again, revoke the secret IDs too, and give the service a new one:".into());
-        commands.push(format!("chancery security identity revoke '{principal}'"));
+        commands.push(format!("chancery security identity revoke {principal}"));
     }
     if finding.response.as_ref().is_some_and(|response| response.state == "active") {
         commands.push(format!("chancery security response undo {id}"));
@@ -293,7 +294,7 @@ mod tests {
     fn traffic_is_searched_under_its_agent() {
         let (subject, sources) = ("spiffe://td/ns/a/web".to_owned(), vec!["agents/edge/namespaces/a".to_owned()]);
         let text = finding_text(&Finding { subject, sources, ..Finding::default() });
-        assert!(text.contains("audit search --principal 'agents/edge'"), "{text}");
+        assert!(text.contains("audit search --principal agents/edge\n"), "{text}");
     }
 
     #[test]
@@ -321,8 +322,8 @@ mod tests {
 
     #[test]
     fn hostile_text_cannot_reach_the_terminal_or_the_shell() {
-        let (subject, summary) = ("users/ci/a'; reboot".to_owned(), "\u{1b}[2J".to_owned());
+        let (subject, summary) = (r"users/ci/a\'; reboot".to_owned(), "\u{1b}[2J".to_owned());
         let text = finding_text(&Finding { subject, summary, ..Finding::default() });
-        assert!(text.contains(r"--principal 'users/ci/a'\''; reboot'") && !text.contains('\u{1b}'), "{text}");
+        assert!(text.contains(r"--principal 'users/ci/a'\\''\''; reboot'") && !text.contains('\u{1b}'), "{text}");
     }
 }

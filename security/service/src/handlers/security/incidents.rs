@@ -10,6 +10,7 @@ use state::{FindingId, State};
 use types::credential::CredentialType::{self, Certificate, FixedToken, Key, Login, SecretId, Svid, Token};
 use types::detection::{EvidenceSource, ItemTotal};
 use types::limits::INCIDENT_QUIET_PERIOD;
+use types::shell::shell_quote;
 use types::{NamespaceName, Principal, Time};
 
 /// Returns, for each finding that the reader may see, the first finding of its incident.
@@ -59,7 +60,7 @@ pub(super) fn total<'a>(counts: impl Iterator<Item = &'a ItemTotal>) -> Option<I
 pub(super) fn revoke_command(state: &State, row: &Finding) -> Option<String> {
     let subject = Principal::parse(&row.subject).filter(|_| row.sources.contains_key(&EvidenceSource::Node))?;
     // A user chooses its own name, and the command is meant to be pasted into a shell.
-    let quoted = format!("'{}'", row.subject.replace('\'', r"'\''"));
+    let quoted = shell_quote(&row.subject);
     // AWS credentials end with the token that created them.
     let arguments = match (CredentialType::split_parent(&row.credential), subject) {
         _ if row.is_benign() => return None,

@@ -47,19 +47,6 @@ pub enum Finding {
     },
 }
 
-impl Finding {
-    /// Returns the position of the first affected record.
-    #[must_use]
-    pub const fn position(&self) -> u64 {
-        match self {
-            Self::Unreadable { position, .. } | Self::Misplaced { position, .. } => *position,
-            Self::Changed { from, .. } => *from,
-            Self::Truncated { local, .. } => *local,
-            Self::ConflictingHeads { size } => size.saturating_sub(1),
-        }
-    }
-}
-
 impl std::fmt::Display for Finding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -105,12 +92,6 @@ impl Report {
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.findings.is_empty()
-    }
-
-    /// Returns the lowest position affected by a finding.
-    #[must_use]
-    pub fn first_bad_position(&self) -> Option<u64> {
-        self.findings.iter().map(Finding::position).min()
     }
 }
 
@@ -271,7 +252,7 @@ mod tests {
             assert!(report.is_valid(), "{report:?}");
             assert_eq!(report.head, head(&leaves, 20));
             assert_eq!(report.uncommitted, if heads.is_empty() { 20 } else { 4 });
-            assert_eq!((report.gaps, report.first_bad_position()), (0, None));
+            assert_eq!(report.gaps, 0);
         }
     }
 
@@ -333,7 +314,7 @@ mod tests {
             let report = verify_log(LOG, &leaves, &heads);
             assert_eq!(report.findings, findings, "{name}");
             assert_eq!(report.gaps, gaps, "{name}");
-            assert!(!report.is_valid() && report.first_bad_position().is_some(), "{name}");
+            assert!(!report.is_valid(), "{name}");
         }
     }
 

@@ -94,17 +94,9 @@ impl Index {
         let state = state.get_or_insert_with(|| self.open());
         let db = state.db.as_ref()?;
         // After a panic the database is dropped and its files are deleted, so no inconsistent state is observed.
-        match catch_unwind(AssertUnwindSafe(|| work(db))) {
-            Ok(Ok(value)) => Some(value),
-            Ok(Err(fault)) => {
-                self.reset(state, &fault);
-                None
-            }
-            Err(_) => {
-                self.reset(state, &IndexFault("sled panicked".to_owned()));
-                None
-            }
-        }
+        let result = catch_unwind(AssertUnwindSafe(|| work(db)));
+        let result = result.unwrap_or_else(|_| Err(IndexFault("sled panicked".to_owned())));
+        result.inspect_err(|fault| self.reset(state, fault)).ok()
     }
 
     fn reset(&self, state: &mut IndexState, fault: &IndexFault) {

@@ -13,7 +13,7 @@ use types::NodeId;
 
 use crate::clones::{self, CloneDetector};
 use crate::peers::hello;
-use crate::survival::{ClusterFacts, NodeFacts, Survival};
+use crate::survival::{ClusterFacts, NodeFacts};
 
 /// A node and its response.
 pub(crate) struct NodeProbe<'a> {
@@ -50,11 +50,6 @@ pub(crate) async fn probe_nodes<'a>(node: &Node, unsealed: &UnsealedNode, state:
         NodeProbe { id, row, hello, unhealthy_reason }
     });
     probes.collect()
-}
-
-/// Returns which losses the cluster survives with the nodes that `probes` found healthy.
-pub(crate) fn survival(state: &State, members: &Members, probes: &[NodeProbe<'_>]) -> Survival {
-    facts(state, members, probes).survival()
 }
 
 /// Returns what the cluster's survival depends on.

@@ -145,7 +145,7 @@ fn aad(cluster: ClusterId, epoch: u32, id: RootId) -> Vec<u8> {
 }
 
 fn malformed(subject: &str) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, format!("{subject} is invalid"))
+    Refusal::invalid(format!("{subject} is invalid"))
 }
 
 #[cfg(test)]

@@ -42,18 +42,13 @@ pub(crate) async fn choose_successor(
     }
     let mut last_refusal = no_leader();
     for successor in candidates {
-        match hello(node, unsealed, successor).await {
-            Some(status) if status.sealed => {
-                last_refusal = precondition_failed(format!("{successor} is sealed and cannot become the leader"))
-            }
-            Some(status) if status.draining => {
-                last_refusal = precondition_failed(format!("{successor} is draining and cannot become the leader"))
-            }
-            None => {
-                last_refusal = precondition_failed(format!("{successor} is unreachable and cannot become the leader"))
-            }
+        let condition = match hello(node, unsealed, successor).await {
+            Some(status) if status.sealed => "sealed",
+            Some(status) if status.draining => "draining",
+            None => "unreachable",
             Some(_) => return Ok(successor),
-        }
+        };
+        last_refusal = precondition_failed(format!("{successor} is {condition} and cannot become the leader"));
     }
     Err(last_refusal)
 }

@@ -17,7 +17,7 @@ use kernel::common::grpc_status;
 use kernel::node::Node;
 use kernel::node::peer_auth::{PeerAuthInterceptor, add_root_key_proof, has_root_key_proof};
 use kernel::node::unsealed::{UnsealedNode, no_leader};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{ListMembersRequest, ListMembersResponse, MemberInfo};
 use raft::{Member, Members, PeerHeaders};
@@ -61,7 +61,7 @@ impl DiscoveredPeers {
 
     /// Returns all discovered nodes. The initial key of a node ID takes precedence, because IDs are never reused.
     pub(crate) fn members(&self) -> Members {
-        let lists = self.lock();
+        let lists = self.0.lock();
         let mut members = lists.initial.clone();
         for (id, member) in &lists.latest.all {
             members.all.entry(*id).or_insert_with(|| member.clone());
@@ -71,19 +71,15 @@ impl DiscoveredPeers {
 
     /// Stores a peer's node list, replacing the previous one.
     pub(crate) fn set_latest(&self, members: Members) {
-        self.lock().latest = members;
+        self.0.lock().latest = members;
     }
 
     /// Discards all discovered peers if `log_members`, the membership in our own log, includes this node. Call only
     /// when this node has a leader and a lease.
     pub(crate) fn clear_if_caught_up(&self, node: NodeId, log_members: &Members) {
         if log_members.get(node).is_some() {
-            *self.lock() = PeerLists { initial: Members::default(), latest: Members::default() };
+            *self.0.lock() = PeerLists { initial: Members::default(), latest: Members::default() };
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PeerLists> {
-        self.0.lock()
     }
 }
 
@@ -97,10 +93,7 @@ pub(crate) struct PeerDiscovery {
 impl PeerDiscovery {
     /// Runs until the node is sealed or stopped.
     pub(crate) async fn run(self) {
-        tokio::select! {
-            () = self.unsealed.stop.cancelled() => {}
-            () = self.discovery_loop() => {}
-        }
+        self.unsealed.stop.run_until_cancelled(self.discovery_loop()).await;
     }
 
     async fn discovery_loop(&self) {
@@ -149,7 +142,7 @@ impl PeerDiscovery {
     /// that another node reported.
     fn candidate_addresses(&self, id: NodeId) -> BTreeSet<String> {
         let recorded = self.unsealed.state().node(id).map(|node| node.info.peer_address.clone());
-        let reported = self.discovered_peers.lock().latest.get(id).map(|member| member.address.clone());
+        let reported = self.discovered_peers.0.lock().latest.get(id).map(|member| member.address.clone());
         [self.unsealed.raft.peer_addresses().get(id), recorded, reported].into_iter().flatten().collect()
     }
 
@@ -229,7 +222,7 @@ pub fn list_members_response(own: &Node, unsealed: &UnsealedNode, to: NodeId) ->
 }
 
 fn members(response: &ListMembersResponse) -> Result<Members, Refusal> {
-    let invalid = || Refusal::new(Reason::InvalidArgument, "the node list is empty, too long or malformed");
+    let invalid = || Refusal::invalid("the node list is empty, too long or malformed");
     if response.members.is_empty() || response.members.len() > NODES_MAX {
         return Err(invalid());
     }

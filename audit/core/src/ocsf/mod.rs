@@ -107,7 +107,7 @@ impl OcsfEvent {
             unmapped: RecordFields {
                 outcome: event.outcome.as_str(),
                 front_end: event.front_end.map(|front_end| front_end.as_str()),
-                leaf_hash: leaf_hash(leaf),
+                leaf_hash: AsString(leaf_hash(leaf)),
                 detail: &event.detail,
             },
         };
@@ -330,8 +330,7 @@ struct RecordFields<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     front_end: Option<&'static str>,
     /// Distinguishes two records with the same `metadata.uid`, because a restored cluster uses indexes again.
-    #[serde(serialize_with = "serialize_hash")]
-    leaf_hash: Hash,
+    leaf_hash: AsString<Hash>,
     #[serde(serialize_with = "serialize_detail")]
     detail: &'a Detail,
 }
@@ -363,10 +362,6 @@ impl Serialize for PlainValue<'_> {
             DetailValue::Digest(bytes) | DetailValue::Hmac(bytes) => serializer.serialize_str(&hex::encode(bytes)),
         }
     }
-}
-
-fn serialize_hash<S: Serializer>(hash: &Hash, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&hex::encode(hash.0))
 }
 
 fn serialize_detail<S: Serializer>(detail: &Detail, serializer: S) -> Result<S::Ok, S::Error> {

@@ -349,10 +349,6 @@ struct OpenTails(ConcurrencyLimiter);
 
 impl Default for OpenTails {
     fn default() -> Self {
-        Self(ConcurrencyLimiter::new(
-            "audit tails",
-            types::limits::AUDIT_TAILS_MAX,
-            types::limits::AUDIT_TAILS_PER_CALLER_MAX,
-        ))
+        Self(ConcurrencyLimiter::new("audit tails", limits::AUDIT_TAILS_MAX, limits::AUDIT_TAILS_PER_CALLER_MAX))
     }
 }

@@ -9,7 +9,6 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use config::{BackupConfig, S3Location};
-use crypto::hash::Sha256;
 use kernel::common::bucket::{Bucket, ObjectStart};
 use tempfile::TempPath;
 use types::ClusterId;
@@ -17,6 +16,7 @@ use types::ClusterId;
 use super::log_store::LogStore;
 use super::read::front;
 use super::store::StoredBackup;
+use super::write::HashingWriter;
 use super::{BackupError, MANIFEST_BYTES_MAX, Manifest, inspect, store};
 
 /// The end of every backup's name.
@@ -116,7 +116,7 @@ impl Destination {
     pub(crate) fn names_newest_first(&self) -> Result<Vec<String>, BackupError> {
         match self {
             Self::Directory(dir) if !dir.exists() => Ok(Vec::new()),
-            Self::Directory(dir) => store::names_newest_first(dir),
+            Self::Directory(dir) => store::names_newest_first(dir).map_err(BackupError::io(dir)),
             Self::Bucket { bucket, url, .. } => {
                 Ok(bucket.list(SUFFIX, None).map_err(BackupError::io(url))?.into_iter().rev().collect())
             }
@@ -219,9 +219,6 @@ impl Destination {
 
     /// Returns whether there is any backup of the cluster, also one that an admin put here.
     pub(crate) fn has_backup_of(&self, cluster: ClusterId) -> Result<bool, BackupError> {
-        if matches!(self, Self::Directory(dir) if !dir.exists()) {
-            return Ok(false);
-        }
         let mut manifests = self.describe(&self.names_newest_first()?).into_iter().filter_map(|backup| backup.manifest);
         Ok(manifests.any(|manifest| manifest.cluster() == Some(cluster)))
     }
@@ -236,10 +233,10 @@ impl Destination {
 /// Uploads a file and reads it back. An object that could not be compared is deleted, so that it never counts toward
 /// retention.
 fn upload_and_compare(bucket: &Bucket, name: &str, file: &Path) -> io::Result<()> {
-    let (mut written, mut stored) = (Hasher(Sha256::new()), Hasher(Sha256::new()));
+    let (mut written, mut stored) = (HashingWriter::new(io::sink()), HashingWriter::new(io::sink()));
     io::copy(&mut File::open(file)?, &mut written)?;
     bucket.upload(name, File::open(file)?)?;
-    let error = match bucket.download(name, &mut stored).map(|()| stored.0.finish() == written.0.finish()) {
+    let error = match bucket.download(name, &mut stored).map(|()| stored.hash.finish() == written.hash.finish()) {
         Ok(true) => return Ok(()),
         Ok(false) => io::Error::other("the backup that was read back differs from the one uploaded"),
         Err(error) => error,
@@ -248,18 +245,4 @@ fn upload_and_compare(bucket: &Bucket, name: &str, file: &Path) -> io::Result<()
         tracing::warn!(name, %error, "cannot delete a backup that could not be read back");
     }
     Err(error)
-}
-
-/// Hashes the bytes that are written to it.
-struct Hasher(Sha256);
-
-impl Write for Hasher {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -34,12 +34,11 @@ enum ProbeKind {
 /// # Errors
 /// Fails if a stored key cannot be unwrapped, which would make the backup useless.
 pub(crate) fn create_all(state: &State, keyring: &Keyring) -> Result<Vec<Probe>, Refusal> {
-    let names: Vec<_> = state.undestroyed_namespaces().map(|(name, _)| name.clone()).collect();
-    names.into_iter().map(|name| create(state, keyring, name)).collect()
+    state.undestroyed_namespaces().map(|(name, _)| create(state, keyring, name.clone())).collect()
 }
 
 fn create(state: &State, keyring: &Keyring, namespace: NamespaceName) -> Result<Probe, Refusal> {
-    let text = text(state, &namespace);
+    let text = plaintext_at(state, &namespace, state.index());
     let page = state.keys(&namespace, None, limits::PAGE_SIZE_MAX);
     for (_, key) in &page.items {
         let Some(version) = state.key_version(&key.id, key.primary) else { continue };
@@ -141,10 +140,6 @@ pub(crate) fn wrapped_key<'a>(state: &'a State, namespace: &NamespaceName) -> Re
 
 fn context() -> Result<EncryptionContext, Refusal> {
     EncryptionContext::new([("chancery", "backup probe")])
-}
-
-fn text(state: &State, namespace: &NamespaceName) -> String {
-    plaintext_at(state, namespace, state.index())
 }
 
 fn plaintext_at(state: &State, namespace: &NamespaceName, index: u64) -> String {

@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use audit::{Frontier, LogName};
@@ -58,18 +59,16 @@ pub(crate) struct BackupContents {
 /// # Errors
 /// Fails if the file is truncated, modified or has trailing data.
 pub fn inspect(path: &Path, on_progress: &mut dyn FnMut(u64)) -> Result<InspectedBackup, BackupError> {
-    let mut file = open_nonblocking(path).map_err(BackupError::io(path))?;
+    let file = open_nonblocking(path).map_err(BackupError::io(path))?;
     let bytes = file.metadata().map_err(BackupError::io(path))?.len();
     let trailer_offset = bytes.checked_sub(TRAILER_BYTES as u64);
     let trailer_offset = trailer_offset.ok_or_else(|| BackupError::NotABackup { path: path.to_owned() })?;
-    let trailer: [u8; TRAILER_BYTES] = read_at(&mut file, trailer_offset).map_err(BackupError::io(path))?;
-    file.seek(SeekFrom::Start(0)).map_err(BackupError::io(path))?;
+    let mut trailer = [0; TRAILER_BYTES];
+    file.read_exact_at(&mut trailer, trailer_offset).map_err(BackupError::io(path))?;
     let mut input = BufReader::new(file);
     let (front, manifest) = front(&mut input, path)?;
     if trailer.last_chunk() != Some(&END_MAGIC) {
-        return Err(BackupError::Damaged(
-            "the end marker is missing: the file is truncated or has trailing data".into(),
-        ));
+        return Err(damaged("the end marker is missing: the file is truncated or has trailing data"));
     }
     let cluster_key_hash =
         manifest.cluster_key_hash().ok_or_else(|| damaged("the manifest has an invalid cluster key"))?;
@@ -255,13 +254,6 @@ fn read_leaves(body: &mut dyn Read, on_leaf: &mut dyn FnMut(&[u8]) -> io::Result
     Ok(())
 }
 
-fn read_at<const N: usize>(file: &mut File, offset: u64) -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    file.seek(SeekFrom::Start(offset))?;
-    file.read_exact(&mut bytes)?;
-    Ok(bytes)
-}
-
 fn hash(input: &mut impl Read, on_progress: &mut dyn FnMut(u64)) -> io::Result<[u8; 32]> {
     let (mut hash, mut buffer, mut total) = (Sha256::new(), vec![0; 1 << 16], 0_u64);
     loop {
@@ -303,7 +295,7 @@ impl<R: BufRead> BufRead for HashingReader<R> {
     }
 }
 
-fn damaged(reason: &str) -> BackupError {
+pub(super) fn damaged(reason: &str) -> BackupError {
     BackupError::Damaged(reason.to_owned())
 }
 

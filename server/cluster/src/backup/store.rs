@@ -39,8 +39,17 @@ impl StoredBackup {
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
-pub(crate) fn names_newest_first(dir: &Path) -> Result<Vec<String>, BackupError> {
-    let mut names = names(dir).map_err(BackupError::io(dir))?;
+pub(crate) fn names_newest_first(dir: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == COMPLETE_EXTENSION)
+            && let Some(name) = path.file_name().and_then(|name| name.to_str())
+        {
+            names.push(name.to_owned());
+        }
+    }
+    names.sort_unstable();
     names.reverse();
     Ok(names)
 }
@@ -103,20 +112,6 @@ pub(super) fn backup_file_name(manifest: &Manifest) -> String {
     let time: String =
         Time(manifest.created_time_ms).to_rfc3339().chars().filter(|c| !matches!(c, '-' | ':')).collect();
     format!("chancery-{time}-{:010}-node-{}.{COMPLETE_EXTENSION}", manifest.index, manifest.node)
-}
-
-fn names(dir: &Path) -> io::Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == COMPLETE_EXTENSION)
-            && let Some(name) = path.file_name().and_then(|name| name.to_str())
-        {
-            names.push(name.to_owned());
-        }
-    }
-    names.sort_unstable();
-    Ok(names)
 }
 
 /// Removes partial backups that this node left after a crash. Other nodes may be writing to the same directory.

@@ -11,7 +11,7 @@ use state::State;
 use types::{Refusal, SpkiHash};
 
 use super::manifest::unpruned_audit_records;
-use super::read::BackupContents;
+use super::read::{BackupContents, damaged};
 use super::{BackupError, InspectedBackup, RootKey, generation, inspect, probe};
 
 /// A summary of a backup that passed verification.
@@ -65,7 +65,9 @@ pub(crate) fn decrypt_and_verify(
         return Err(damaged("the audit records do not match the audit head in the state"));
     }
     let keyring = keyring(&inspected, &roots)?;
-    check_cluster_key(&inspected, &state, &keyring)?;
+    if ca::spki_hash(&cluster_signer(&state, &keyring)?.spki_der()) != inspected.cluster_key_hash {
+        return Err(damaged("the cluster key in the state is not the key that signed the backup"));
+    }
     let versions = check_material(&state, &keyring)?;
     let missing =
         state.undestroyed_namespaces().find(|(name, _)| !probes.iter().any(|probe| probe.namespace == **name));
@@ -120,14 +122,6 @@ fn check_manifest(inspected: &InspectedBackup, state: &State, roots: &[RootKey])
     }
 }
 
-/// Checks that the cluster key in the state can be unwrapped and is the key that signed the backup.
-fn check_cluster_key(inspected: &InspectedBackup, state: &State, keyring: &Keyring) -> Result<(), BackupError> {
-    if ca::spki_hash(&cluster_signer(state, keyring)?.spki_der()) == inspected.cluster_key_hash {
-        return Ok(());
-    }
-    Err(damaged("the cluster key in the state is not the key that signed the backup"))
-}
-
 /// Unwraps the state's cluster key.
 pub(crate) fn cluster_signer(state: &State, keyring: &Keyring) -> Result<P256Signer, Refusal> {
     let pkcs8 = keyring.cluster_key(state.root_epoch(), &state.require_cluster()?.key_wrapped)?;
@@ -159,8 +153,4 @@ pub(super) fn check_material(state: &State, keyring: &Keyring) -> Result<u64, Re
         }
     }
     Ok(count)
-}
-
-fn damaged(reason: &str) -> BackupError {
-    BackupError::Damaged(reason.to_owned())
 }

@@ -50,8 +50,7 @@ pub(crate) fn write<W: Write>(
     out.write_all(&front)?;
     let front_sha256 = crypto::hash::sha256(&front);
 
-    let hashing = HashingWriter { out, hash: Sha256::new(), bytes: 0 };
-    let mut body = recipients::encrypt(content.recipients, hashing)?;
+    let mut body = recipients::encrypt(content.recipients, HashingWriter::new(out))?;
     write_head(&mut body, &front_sha256, content)?;
     let mut section = SectionWriter::new(&mut body);
     state::write_snapshot(content.state, &mut |bytes| section.append(bytes))?;
@@ -102,13 +101,19 @@ fn build_trailer(signer: &P256Signer, front: &[u8; 32], body: &[u8; 32], bytes: 
 }
 
 /// A writer that counts and hashes the bytes written through it.
-struct HashingWriter<'a, W> {
-    out: &'a mut W,
-    hash: Sha256,
+pub(super) struct HashingWriter<W> {
+    out: W,
+    pub(super) hash: Sha256,
     bytes: u64,
 }
 
-impl<W: Write> Write for HashingWriter<'_, W> {
+impl<W> HashingWriter<W> {
+    pub(super) fn new(out: W) -> Self {
+        Self { out, hash: Sha256::new(), bytes: 0 }
+    }
+}
+
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
         self.hash.update(bytes.get(..written).unwrap_or_default());

@@ -21,7 +21,7 @@ use types::{NodeId, Reason, Refusal, RootId};
 use crate::key_transfer;
 use crate::key_transfer::StagedKeyTransfer;
 use crate::lifecycle::unseal;
-use crate::seal::{SealError, SealStore, ShamirParams};
+use crate::seal::{SealError, SealRecord, SealStore, ShamirParams};
 use crate::storage_cipher::StorageCipher;
 
 /// Interval between checks for pending work.
@@ -58,11 +58,7 @@ impl RootKeyRotator {
     /// Runs until the node is sealed or stopped.
     pub(crate) async fn run(self) {
         let mut progress = RotationProgress::default();
-        loop {
-            tokio::select! {
-                () = self.unsealed.stop.cancelled() => return,
-                () = tokio::time::sleep(TICK_INTERVAL) => {}
-            }
+        while self.unsealed.stop.run_until_cancelled(tokio::time::sleep(TICK_INTERVAL)).await.is_some() {
             tokio::select! {
                 () = self.unsealed.stop.cancelled() => return,
                 result = self.reconcile(&mut progress) => if let Err(refusal) = result {
@@ -108,7 +104,7 @@ impl RootKeyRotator {
     async fn switch_to_active_key(&self, state: &StateView) -> Result<(), Refusal> {
         let Some((epoch, id)) = state.root_keys().and_then(|row| Some((row.epoch, row.id?))) else { return Ok(()) };
         // While this node catches up, its state may name an earlier root key as active. Do not switch back to it.
-        if epoch < self.seals.read(crate::seal::SealRecord::active_epoch).await {
+        if epoch < self.seals.read(SealRecord::active_epoch).await {
             return Ok(());
         }
         let Some(root) = self.unsealed.keyring.find_root_key(epoch, id) else {
@@ -136,7 +132,7 @@ impl RootKeyRotator {
 
     /// Removes from disk a staged root key that was abandoned or superseded.
     async fn unstage(&self, state: &State) -> Result<(), Refusal> {
-        let Some((epoch, _)) = self.seals.read(crate::seal::SealRecord::staged).await else {
+        let Some((epoch, _)) = self.seals.read(SealRecord::staged).await else {
             return Ok(());
         };
         self.seals.unstage().await.map_err(internal)?;
@@ -152,7 +148,7 @@ impl RootKeyRotator {
 
     /// Stores the staged root key on disk, then confirms it to the cluster.
     async fn store_and_confirm(&self, staged: &StagedRoot, progress: &mut RotationProgress) -> Result<(), Refusal> {
-        let active = self.seals.read(crate::seal::SealRecord::active_epoch).await;
+        let active = self.seals.read(SealRecord::active_epoch).await;
         let Some(id) = staged.id.filter(|_| staged.epoch > active) else { return Ok(()) };
         let on_disk = self.seals.read(|record| record.staged() == Some((staged.epoch, id))).await;
         if !on_disk || self.unsealed.keyring.find_root_key(staged.epoch, id).is_none() {
@@ -260,7 +256,7 @@ impl RootKeyRotator {
     /// first by reading the files back.
     async fn discard_old_keys(&self, state: &StateView, progress: &mut RotationProgress) -> Result<(), Refusal> {
         let active = state.root_epoch();
-        let stored_epochs = self.seals.read(crate::seal::SealRecord::epochs).await;
+        let stored_epochs = self.seals.read(SealRecord::epochs).await;
         let older: Vec<u32> = stored_epochs.into_iter().filter(|epoch| *epoch < active).collect();
         if older.is_empty() {
             return Ok(());

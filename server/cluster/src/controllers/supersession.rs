@@ -34,10 +34,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
             check(&node, &unsealed, FETCH_TIMEOUT).await;
         }
     };
-    tokio::select! {
-        () = unsealed.stop.cancelled() => {}
-        () = checks => {}
-    }
+    unsealed.stop.run_until_cancelled(checks).await;
 }
 
 async fn check(node: &Node, unsealed: &UnsealedNode, timeout: Duration) {

@@ -31,11 +31,10 @@ pub fn set_peer_addresses(data_dir: &Path, addresses: &[(NodeId, String)]) -> Re
     let known = members.all.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     for (id, address) in addresses {
         if !is_host_and_port(address) {
-            let text = format!("the address of {id} must be host:port, not `{address}`");
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(format!("the address of {id} must be host:port, not `{address}`")));
         }
         if addresses.iter().filter(|(other, _)| other == id).count() > 1 {
-            return Err(Refusal::new(Reason::InvalidArgument, format!("{id} is listed twice: give it one address")));
+            return Err(Refusal::invalid(format!("{id} is listed twice: give it one address")));
         }
         let Some(member) = members.all.get_mut(id) else {
             return Err(Refusal::new(
@@ -47,7 +46,7 @@ pub fn set_peer_addresses(data_dir: &Path, addresses: &[(NodeId, String)]) -> Re
     }
     let count = |address: &String| members.all.values().filter(|member| member.address == *address).count();
     if let Some((_, shared)) = addresses.iter().find(|(_, address)| count(address) > 1) {
-        return Err(Refusal::new(Reason::InvalidArgument, format!("two nodes would have the address `{shared}`")));
+        return Err(Refusal::invalid(format!("two nodes would have the address `{shared}`")));
     }
     write_members(&dir, &members).map_err(to_refusal)?;
     Ok(members.all.into_iter().map(|(id, member)| (id, member.address)).collect())

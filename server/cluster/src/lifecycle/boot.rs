@@ -43,9 +43,6 @@ pub async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Re
     {
         return Ok(());
     }
-    if !matches!(node.phase(), Phase::Empty) {
-        sealed_peer_port::start(node).await.map_err(log_internal)?;
-    }
     if matches!(node.phase(), Phase::Empty) {
         tracing::info!(
             "this node does not belong to a cluster yet: run `chancery init` with its `--data-dir`, start it with a \
@@ -53,6 +50,7 @@ pub async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Re
         );
         return Ok(());
     }
+    sealed_peer_port::start(node).await.map_err(log_internal)?;
     let passphrase = match UnsealMode::detect(&node.config, &node.data_dir) {
         UnsealMode::Automatic => crypto::SecretBytes::from_vec(Vec::new()),
         UnsealMode::PassphraseFile(path) => seal::read_passphrase(&path)?,
@@ -67,14 +65,8 @@ pub async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Re
         }
     };
     // An automatic unseal is attributed to the local admin who started the process.
-    let result = unseal::unseal(
-        node,
-        UnsealInput::Passphrase(passphrase),
-        types::Principal::LocalAdmin,
-        state::RequestOrigin::default(),
-    )
-    .await;
-    match result {
+    let input = UnsealInput::Passphrase(passphrase);
+    match unseal::unseal(node, input, types::Principal::LocalAdmin, state::RequestOrigin::default()).await {
         Err(refusal) if unseal_retry::is_retryable(node, &refusal) => {
             tracing::error!(%refusal, "this node is sealed and keeps trying AWS KMS; recovery shares also unseal it");
             *node.local::<PhaseControl>().auto_unseal_error.lock() = Some(unseal_retry::public_message(refusal));

@@ -25,7 +25,7 @@ use types::{
 use crate::lifecycle::startup::{StartupError, begin_audit, finish_or_stop, start_raft};
 use crate::phase_control::PhaseControl;
 use crate::seal;
-use crate::seal::{AwsKmsSeal, NewSeal, SealContext, seal_refusal};
+use crate::seal::{AwsKmsSeal, NewSeal, SealContext};
 
 /// The ID of the node that initializes the cluster.
 const FIRST_NODE_ID: NodeId = NodeId(1);
@@ -52,13 +52,12 @@ pub(crate) async fn init_cluster(node: &Arc<Node>, mut request: InitRequest) -> 
     }
     let seal = initial_seal_kind(node.config.seal, !passphrase.is_empty(), seal_shares != 0)?;
     check_seal_arguments(seal, &passphrase, seal_shares, seal_threshold)?;
-    let trust_domain = TrustDomain::parse(&trust_domain)
-        .map_err(|error| Refusal::new(Reason::InvalidArgument, format!("`{trust_domain}`: {error}")))?;
+    let trust_domain =
+        TrustDomain::parse(&trust_domain).map_err(|error| Refusal::invalid(format!("`{trust_domain}`: {error}")))?;
     let operator = if operator_name.is_empty() { "root" } else { &operator_name };
     let operator = OperatorName::parse(operator).map_err(resource_name::invalid_name)?;
     if crypto::sign::point_from_spki(&operator_spki).is_none() {
-        let text = "`operator_spki` must be the DER SubjectPublicKeyInfo of an ECDSA P-256 key";
-        return Err(Refusal::new(Reason::InvalidArgument, text));
+        return Err(Refusal::invalid("`operator_spki` must be the DER SubjectPublicKeyInfo of an ECDSA P-256 key"));
     }
     let cluster = ClusterId(crypto::entropy::array());
     let root = Root::generate(FIRST_EPOCH).map_err(log_internal)?;
@@ -72,11 +71,11 @@ pub(crate) async fn init_cluster(node: &Arc<Node>, mut request: InitRequest) -> 
         }
         SealKind::AwsKms => {
             let (quorum, shares) = generate_shares(cluster, seal_threshold, seal_shares)?;
-            let kms = AwsKmsSeal::spawn_generate(node.config.aws_kms.clone(), cluster).await;
-            (vec![NewSeal::Shamir(quorum), NewSeal::AwsKms(kms.map_err(|error| seal_refusal(&error))?)], shares)
+            let kms = AwsKmsSeal::spawn_generate(node.config.aws_kms.clone(), cluster).await?;
+            (vec![NewSeal::Shamir(quorum), NewSeal::AwsKms(kms)], shares)
         }
     };
-    seal::seal(SealContext::new(node, cluster), seals, &root).map_err(|error| seal_refusal(&error))?;
+    seal::seal(SealContext::new(node, cluster), seals, &root)?;
     let params = InitParams { cluster, trust_domain, operator, operator_spki: ca::spki_hash(&operator_spki), seal };
     let unsealed = start_first_node(node, params.clone(), root).await.map_err(log_internal)??;
     let state = unsealed.state();
@@ -107,26 +106,19 @@ fn initial_seal_kind(
         None => {
             let text = "no seal type was chosen for the cluster: run `chancery init` with --seal-shares-dir (shamir) or \
                         --seal-passphrase-file, or restart the node with `--seal pkcs11`, or `--seal file` for development";
-            Err(Refusal::new(Reason::InvalidArgument, text))
+            Err(Refusal::invalid(text))
         }
     }
 }
 
 /// Rejects `init` arguments that do not match the seal type, before anything is created.
 fn check_seal_arguments(kind: SealKind, passphrase: &SecretBytes, shares: u32, threshold: u32) -> Result<(), Refusal> {
+    if kind != SealKind::Passphrase && !passphrase.is_empty() {
+        return Err(Refusal::invalid(format!(
+            "this node uses the {kind} seal, which takes no passphrase: restart it with `--seal passphrase` to use one"
+        )));
+    }
     let text = match kind {
-        SealKind::File if !passphrase.is_empty() => {
-            "this node uses the file seal, which takes no passphrase: restart it with `--seal passphrase` to use one"
-        }
-        SealKind::Pkcs11 if !passphrase.is_empty() => {
-            "this node uses the pkcs11 seal, which takes no passphrase: restart it with `--seal passphrase` to use one"
-        }
-        SealKind::Shamir if !passphrase.is_empty() => {
-            "this node uses the shamir seal, which takes no passphrase: restart it with `--seal passphrase` to use one"
-        }
-        SealKind::AwsKms if !passphrase.is_empty() => {
-            "this node uses the awskms seal, which takes no passphrase: restart it with `--seal passphrase` to use one"
-        }
         SealKind::AwsKms if shares == 0 => {
             "the awskms seal needs recovery shares: choose a directory for them with --seal-shares-dir DIR"
         }
@@ -138,7 +130,7 @@ fn check_seal_arguments(kind: SealKind, passphrase: &SecretBytes, shares: u32, t
         }
         _ => return Ok(()),
     };
-    Err(Refusal::new(Reason::InvalidArgument, text))
+    Err(Refusal::invalid(text))
 }
 
 fn generate_shares(
@@ -146,13 +138,12 @@ fn generate_shares(
     threshold: u32,
     shares: u32,
 ) -> Result<(seal::ShamirParams, Vec<SecretBytes>), Refusal> {
-    let invalid = |text: String| Refusal::new(Reason::InvalidArgument, text);
     let max = limits::SEAL_SHARES_MAX;
     let narrow = |count: u32| u8::try_from(count).ok().filter(|count| *count <= max);
     let (Some(threshold), Some(shares)) = (narrow(threshold), narrow(shares)) else {
-        return Err(invalid(format!("a seal can have at most {max} shares")));
+        return Err(Refusal::invalid(format!("a seal can have at most {max} shares")));
     };
-    seal::generate_shares(cluster, threshold, shares).map_err(|fault| invalid(fault.to_string()))
+    seal::generate_shares(cluster, threshold, shares).map_err(|fault| Refusal::invalid(fault.to_string()))
 }
 
 /// The parameters of a new cluster.
@@ -180,15 +171,11 @@ async fn start_first_node(
     members.voters.insert(FIRST_NODE_ID);
     write_members(&node.data_dir, &members)?;
     let started = start_raft(node, membership.clone(), vec![root]).await?;
-    let command = match init_command(node, params, &started.keyring) {
-        Ok(command) => command,
-        Err(refusal) => {
-            started.raft.shutdown().await;
-            return Ok(Err(refusal));
-        }
+    let committed = match init_command(node, params, &started.keyring) {
+        Ok(command) => commit_first_entry(&started.raft, own_member, command).await,
+        Err(refusal) => Err(refusal),
     };
-    let proposal = Proposal::new(Principal::LocalAdmin, clock::wall(), command);
-    if let Err(refusal) = commit_first_entry(&started.raft, own_member, &proposal).await {
+    if let Err(refusal) = committed {
         started.raft.shutdown().await;
         return Ok(Err(refusal));
     }
@@ -220,10 +207,11 @@ fn remove_partial_init(node: &Node) -> Result<(), StartupError> {
 async fn commit_first_entry(
     raft: &raft::RaftHandle<kernel::node::state_machine::StateMachine>,
     own_member: Member,
-    proposal: &Proposal,
+    command: Command,
 ) -> Result<(), Refusal> {
+    let proposal = Proposal::new(Principal::LocalAdmin, clock::wall(), command);
     raft.initialize(own_member, limits::CALL_TIMEOUT.to_std()).await.map_err(log_internal)?;
-    let payload = state::codec::encode_proposal(proposal);
+    let payload = state::codec::encode_proposal(&proposal);
     let deadline = limits::CALL_TIMEOUT.to_std();
     let mut status = raft.watch_status();
     let elected = status.wait_for(|status| status.role == raft::Role::Leader);

@@ -121,7 +121,7 @@ pub(crate) async fn obtain_root_key(
     membership: &Membership,
     passphrase: &[u8],
 ) -> Result<Root, Refusal> {
-    let invalid = |error: &SealError| Refusal::new(Reason::InvalidArgument, error.to_string());
+    let invalid = |error: &SealError| Refusal::invalid(error.to_string());
     let kind = admitted_seal(&node.config, membership)?;
     seal::check_passphrase(kind, passphrase).map_err(|error| invalid(&error))?;
     let members = read_members(&node.data_dir).map_err(log_internal)?;

@@ -18,10 +18,10 @@ use kernel::wire::principals;
 use prost::Message as _;
 use proto::cluster::v1::{RecoverOperatorRequest, RecoverOperatorResponse, RecoverTimeRequest, ResetTimeResponse};
 use state::{ClusterCommand, Command, IdempotencyKey, OperatorCommand, SealProof};
-use types::{Action, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, ResourceKind, SpkiHash, Time};
+use types::{Action, OperatorName, Principal, Reason, Refusal, RequestId, ResourceKind, SpkiHash, Time};
 
 use crate::seal;
-use crate::seal::{SealContext, SealCredential, SealError, SealRecord, SealStore, UnsealedRoots, seal_refusal};
+use crate::seal::{SealContext, SealCredential, SealError, SealRecord, SealStore, UnsealedRoots};
 
 /// Delay after a failed attempt, to slow down guessing.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
@@ -128,15 +128,10 @@ async fn execute(
     let key = request_key(request)?;
     let state = unsealed.fresh_state().await?;
     let root_epoch = state.root_epoch();
-    let verified_seal = verify_seal_secret(node, unsealed, root_epoch, secret).await?;
+    let seal_proof = verify_seal_secret(node, unsealed, root_epoch, secret).await?;
     let (spki, expires) = parse_enrollment(&state, request)?;
-    let command = Command::Operator(OperatorCommand::Recover {
-        name: name.clone(),
-        spki,
-        expires,
-        seal_proof: verified_seal,
-        root_epoch,
-    });
+    let command =
+        Command::Operator(OperatorCommand::Recover { name: name.clone(), spki, expires, seal_proof, root_epoch });
     commit(unsealed, &command, key).await?;
     build_response(&unsealed.state(), &name).map_err(RecoveryError::Audited)
 }
@@ -182,7 +177,7 @@ async fn verify_seal_secret(
         matches_active.map(|root| crypto::constant_time::eq(root.dangerous_bytes(), active.dangerous_bytes()));
     // Require the active root key. A seal that has been replaced may still decrypt an earlier one.
     if matches_active.next() != Some(true) {
-        return Err(seal_refusal(&SealError::UnsealFailed));
+        return Err(Refusal::from(SealError::UnsealFailed));
     }
     Ok(SealProof { node: unsealed.node, slot: decrypted.slot, kind: decrypted.kind, description })
 }
@@ -193,20 +188,17 @@ pub(crate) fn decrypt_seal(
     seal_context: SealContext<'_>,
     secret: &SealSecret,
 ) -> Result<(UnsealedRoots, String), Refusal> {
-    let (offer, shares_suffix);
     let key;
-    match secret {
-        SealSecret::None => (offer, shares_suffix) = (SealCredential::Nothing, String::new()),
-        SealSecret::Passphrase(passphrase) => {
-            (offer, shares_suffix) = (SealCredential::Passphrase(passphrase.expose()), String::new())
-        }
+    let (offer, shares_suffix) = match secret {
+        SealSecret::None => (SealCredential::Nothing, String::new()),
+        SealSecret::Passphrase(passphrase) => (SealCredential::Passphrase(passphrase.expose()), String::new()),
         SealSecret::Shares(texts) => {
             let (combined, numbers) = combine_shares(record, seal_context, texts)?;
             key = combined;
-            (offer, shares_suffix) = (SealCredential::ShamirKey(&key), format!(", shares {numbers}"));
+            (SealCredential::ShamirKey(&key), format!(", shares {numbers}"))
         }
-    }
-    let decrypted = seal::unseal(record, seal_context, offer).map_err(|error| seal_refusal(&error))?;
+    };
+    let decrypted = seal::unseal(record, seal_context, offer)?;
     let description = format!("{}{shares_suffix}", decrypted.kind);
     Ok((decrypted, description))
 }
@@ -238,16 +230,15 @@ fn combine_shares(
         }
         let numbers: Vec<_> = shares.keys().map(u8::to_string).collect();
         let shares: Vec<_> = shares.into_values().collect();
-        let key = quorum.combine(&shares).map_err(|_| seal_refusal(&SealError::UnsealFailed))?;
+        let key = quorum.combine(&shares).map_err(|_| SealError::UnsealFailed)?;
         return Ok((key, numbers.join(", ")));
     }
-    Err(seal_refusal(&last_error))
+    Err(Refusal::from(last_error))
 }
 
 fn parse_enrollment(state: &StateView, request: &RecoverOperatorRequest) -> Result<(SpkiHash, Time), Refusal> {
     if crypto::sign::point_from_spki(&request.spki).is_none() {
-        let text = "`spki` must be the DER SubjectPublicKeyInfo of an ECDSA P-256 key";
-        return Err(Refusal::new(Reason::InvalidArgument, text));
+        return Err(Refusal::invalid("`spki` must be the DER SubjectPublicKeyInfo of an ECDSA P-256 key"));
     }
     let ttl = principals::parse_enrollment_ttl(request.ttl.as_ref())?;
     Ok((ca::spki_hash(&request.spki), effective_time(state).after(ttl)))
@@ -262,9 +253,8 @@ fn request_key(request: &RecoverOperatorRequest) -> Result<IdempotencyKey, Refus
 }
 
 fn idempotency_key(action: Action, request_id: &str, request: &[u8]) -> Result<IdempotencyKey, Refusal> {
-    let id = RequestId::parse(request_id).ok_or_else(|| {
-        Refusal::new(Reason::InvalidArgument, format!("`{request_id}` is not a valid request ID: use a version 7 UUID"))
-    })?;
+    let id = RequestId::parse(request_id)
+        .ok_or_else(|| Refusal::invalid(format!("`{request_id}` is not a valid request ID: use a version 7 UUID")))?;
     let body = [action.as_str().as_bytes(), &[0], request].concat();
     Ok(IdempotencyKey { id, body_hash: crypto::hash::sha256(&body) })
 }
@@ -307,7 +297,6 @@ async fn record_failure(
         Reason::UnsealFailed => Outcome::Deny(refusal.reason),
         reason => kernel::pipeline::audit_scope::outcome(reason),
     };
-    let NodeId(number) = unsealed.node;
-    event.detail = Detail::new().count("node", number);
+    event.detail = Detail::new().count("node", unsealed.node.0);
     unsealed.record_audit(event).await
 }

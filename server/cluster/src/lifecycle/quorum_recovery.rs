@@ -102,7 +102,7 @@ pub fn recover(options: RecoverOptions) -> Result<RecoverOutcome, BackupError> {
     }
     let data_dir = DataDir::open(path).map_err(|error| match error {
         DataDirError::InUse { .. } => refused(Reason::PreconditionFailed, format!("{error}: stop the node first")),
-        _ => failed(&error),
+        _ => failed(error),
     })?;
     let recovered = recover_in(&data_dir, options);
     if recovered.is_err() {
@@ -113,23 +113,23 @@ pub fn recover(options: RecoverOptions) -> Result<RecoverOutcome, BackupError> {
 }
 
 fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<RecoverOutcome, BackupError> {
-    staging::finish(data_dir).map_err(|error| failed(&error))?;
-    check_not_removed(data_dir).map_err(|error| failed(&error))?.map_err(BackupError::Refused)?;
-    let membership = Membership::read(data_dir).map_err(|error| failed(&error))?;
-    let membership = membership.ok_or_else(|| failed(&"node.json is missing from the data directory"))?;
-    let is_halted = check_not_halted(data_dir).map_err(|error| failed(&error))?.is_err();
+    staging::finish(data_dir).map_err(failed)?;
+    check_not_removed(data_dir).map_err(failed)?.map_err(BackupError::Refused)?;
+    let membership = Membership::read(data_dir).map_err(failed)?;
+    let membership = membership.ok_or_else(|| failed("node.json is missing from the data directory"))?;
+    let is_halted = check_not_halted(data_dir).map_err(failed)?.is_err();
     check_quorum_is_lost(data_dir, &membership, is_halted)?;
 
     let shares = std::mem::take(&mut options.shares);
-    let record = seal::read(data_dir).map_err(|error| failed(&error))?;
-    let record = record.ok_or_else(|| failed(&"seal.json is missing from the data directory"))?;
+    let record = seal::read(data_dir).map_err(failed)?;
+    let record = record.ok_or_else(|| failed("seal.json is missing from the data directory"))?;
     let (roots, kind) = unseal(data_dir, &membership, &record, &options.config, shares)?;
     let keyring = Keyring::new(membership.cluster(), roots);
     let active = keyring.root(record.active_epoch()).map_err(BackupError::Refused)?;
     let (state, leaves) = read_state(data_dir, &membership, &keyring, &active)?;
     state.check_seal_approved(membership.node(), kind).map_err(BackupError::Refused)?;
     let Some(node) = state.node(membership.node()) else {
-        return Err(failed(&"the node's log does not contain an initialized cluster"));
+        return Err(failed("the node's log does not contain an initialized cluster"));
     };
 
     let had_destination = node.placement.as_ref().is_some_and(|placement| placement.destination_site.is_some());
@@ -168,15 +168,13 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     let generation = start_generation(replay.state, params, clock::wall())?;
 
     let staged = restore::create_staging_dir(&data_dir.join(staging::INCOMPLETE))?;
-    staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
+    staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(failed)?;
     restore::write_trust_document(&staged, &generation, &keyring)?;
     copy_audit_logs(data_dir, membership.node(), &staged, &generation, backup.as_ref(), replay.leaves, &options)?;
     restore::write_state(&staged, membership.cluster(), &active, &generation, &signer, &node.info.peer_address)?;
-    Membership::new(membership.cluster(), generation.node, membership.trust_domain)
-        .write(&staged)
-        .map_err(|error| failed(&error))?;
+    Membership::new(membership.cluster(), generation.node, membership.trust_domain).write(&staged).map_err(failed)?;
     restore::sync_tree(staged.path())?;
-    staging::commit(data_dir).map_err(|error| failed(&error))?;
+    staging::commit(data_dir).map_err(failed)?;
     let quarantined = generation.state.quarantines().count() as u64;
     Ok(RecoverOutcome {
         node: generation.node,
@@ -212,7 +210,7 @@ fn catch_up<'a>(
             return Ok(CaughtUp { generation: own.claim_generation(None, latest)?, replay: own, backup: None });
         }
         (Err(error @ BackupError::Io { .. }), _) => {
-            return Err(failed(&format!(
+            return Err(failed(format!(
                 "the backup destination may have changes that this node lacks, and cannot be used: {error}. Repair \
                  it or, if it is lost, configure another one, which quarantines every namespace"
             )));
@@ -246,12 +244,12 @@ fn catch_up<'a>(
 /// Fails if a majority of the voters, counting this node, is still running, because recovery would split the cluster.
 /// A halted node does not count, because it cannot be started again.
 fn check_quorum_is_lost(data_dir: &DataDir, membership: &Membership, is_halted: bool) -> Result<(), BackupError> {
-    let members = read_members(data_dir).map_err(|error| failed(&error))?;
-    let key = data_dir.read_private(IDENTITY_FILE).map_err(|error| failed(&error))?.map(SecretBytes::from_vec);
+    let members = read_members(data_dir).map_err(failed)?;
+    let key = data_dir.read_private(IDENTITY_FILE).map_err(failed)?.map(SecretBytes::from_vec);
     let signer = key.and_then(|key| P256Signer::from_pkcs8(key.expose()).ok());
     let signer =
-        signer.ok_or_else(|| failed(&format!("`{}` is missing or damaged", data_dir.join(IDENTITY_FILE).display())))?;
-    let identity = Identity::self_signed(&signer, "chancery node", clock::wall()).map_err(|error| failed(&error))?;
+        signer.ok_or_else(|| failed(format!("`{}` is missing or damaged", data_dir.join(IDENTITY_FILE).display())))?;
+    let identity = Identity::self_signed(&signer, "chancery node", clock::wall()).map_err(failed)?;
     let voters = members.all.iter().filter(|(id, _)| members.is_voter(**id));
     let probes = voters.map(|(id, member)| {
         let identity = &identity;
@@ -321,10 +319,10 @@ fn read_state(
     let roots = keyring.roots();
     let others: Vec<&Root> =
         roots.iter().map(AsRef::as_ref).filter(|root: &&Root| root.epoch != active.epoch).collect();
-    let cipher = StorageCipher::new(&others, active, membership.node()).map_err(|error| failed(&error))?;
+    let cipher = StorageCipher::new(&others, active, membership.node()).map_err(failed)?;
     let (mut machine, mut receivers) = StateMachine::new(None, state::SupportedVersions::CURRENT, keyring.key_cache());
     let config = raft::Config::new(membership.cluster(), membership.node(), data_dir.path());
-    raft::replay(&config, &mut machine, Arc::new(cipher)).map_err(|error| failed(&error))?;
+    raft::replay(&config, &mut machine, Arc::new(cipher)).map_err(failed)?;
     let leaves = std::iter::from_fn(|| receivers.leaves.try_recv().ok()).collect();
     Ok((machine.snapshot().state, leaves))
 }
@@ -353,18 +351,17 @@ fn copy_audit_logs(
     let copied = restore::write_cluster_log(&new, generation, replayed, |writer, end| match backup {
         Some(backup) => restore::copy_backup_records(backup, &options.identities, writer),
         None => copy_records(&old, writer, end).map_err(|error| {
-            failed(&format!(
+            failed(format!(
                 "cannot copy the cluster audit log ({error}): free disk space, or use another node or a backup"
             ))
         }),
     });
     let copied = copied.and_then(|()| {
         for head in generation.state.audit_heads().into_iter().filter(|head| head.log != LogName::Cluster) {
-            let mut writer =
-                AuditLogWriter::start(&new, &generation.state, head.log).map_err(|error| failed(&error))?;
+            let mut writer = AuditLogWriter::start(&new, &generation.state, head.log).map_err(failed)?;
             let parts = generation.state.audit_log(head.log).without_lost(writer.end.size()..head.size);
             copy_parts(&old, &mut writer, parts).map_err(|error| {
-                failed(&format!(
+                failed(format!(
                     "cannot copy the audit log of {log} ({error}): free disk space, or move `audit/{log}` out of the \
                      data directory to recover without that log",
                     log = head.log

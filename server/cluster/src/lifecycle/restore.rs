@@ -145,10 +145,9 @@ pub fn adopt(restored: &Path, data: &Path) -> Result<(), String> {
     if dir.join("audit").exists() {
         return Err(format!("`{}` has the files of a former node: restore to an empty volume", data.display()));
     }
-    let parent = data.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let moved = fs::remove_dir_all(data).and_then(|()| fs::rename(restored, data));
     moved
-        .and_then(|()| File::open(parent)?.sync_all())
+        .and_then(|()| File::open(parent(data))?.sync_all())
         .map_err(|error| format!("cannot move `{}` to `{}`: {error}", restored.display(), data.display()))?;
     tracing::info!(dir = %restored.display(), "moved the restored files to the data directory");
     Ok(())
@@ -161,7 +160,8 @@ pub(crate) fn restore_into(
     on_step: StepCallback<'_>,
 ) -> Result<RestoreOutcome, BackupError> {
     let RestoreOptions { config, identities, pinned, .. } = options;
-    let addresses = Addresses::from_config(config)?;
+    let peer_address = advertised_address("peer", &config.peer)?;
+    let api_address = advertised_address("api", &config.api)?;
     let kind = seal_kind(options)?;
     let passphrase = passphrase(options, kind)?;
     let mut progress_result = Ok(());
@@ -202,8 +202,8 @@ pub(crate) fn restore_into(
     let root = keyring.root(replay.state.root_epoch())?;
     let info = NodeInfo {
         spki: ca::spki_hash(&signer.spki_der()),
-        peer_address: addresses.peer.clone(),
-        api_address: addresses.api.clone(),
+        peer_address: peer_address.clone(),
+        api_address,
         seals: kind.with_recovery(),
     };
     let params = state::NewGeneration {
@@ -218,31 +218,30 @@ pub(crate) fn restore_into(
     };
     let new_generation = start_generation(replay.state, params, clock::wall())?;
     let dir = create_staging_dir(&data.join(staging::INCOMPLETE))?;
-    dir.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
+    dir.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(failed)?;
     let shares = write_seal(options, kind, &dir, &passphrase, cluster, &root)?;
     on_step(Step::SealWritten)?;
     write_audit(options, &backup, replay.leaves, &dir, &new_generation)?;
     on_step(Step::AuditWritten)?;
-    write_state(&dir, cluster, &root, &new_generation, &signer, &addresses.peer)?;
+    write_state(&dir, cluster, &root, &new_generation, &signer, &peer_address)?;
     write_trust_document(&dir, &new_generation, &keyring)?;
     on_step(Step::StateWritten)?;
     let trust_domain = backup.verified.inspected.manifest.trust_domain.clone();
-    Membership::new(cluster, new_generation.node, trust_domain).write(&dir).map_err(|error| failed(&error))?;
+    Membership::new(cluster, new_generation.node, trust_domain).write(&dir).map_err(failed)?;
     sync_tree(dir.path())?;
     on_step(Step::Staged)?;
-    staging::commit(data).map_err(|error| failed(&error))?;
-    sync_parent(data.path());
-    let quarantined = new_generation.state.quarantines().count() as u64;
-    let (generation, has_admin) =
-        (new_generation.state.generation(), new_generation.state.has_admin(new_generation.state.time()));
+    staging::commit(data).map_err(failed)?;
+    // Make a newly created data directory durable. Ignore errors: the parent of an existing one may be unreadable.
+    let _ = sync(parent(data.path()));
+    let state = &new_generation.state;
     Ok(RestoreOutcome {
         verified: backup.verified,
         node: new_generation.node,
-        generation,
-        quarantined,
-        review: new_generation.state.pending_review(),
+        generation: state.generation(),
+        quarantined: state.quarantines().count() as u64,
+        review: state.pending_review(),
         replay: report,
-        has_admin,
+        has_admin: state.has_admin(state.time()),
         shares,
     })
 }
@@ -250,18 +249,6 @@ pub(crate) fn restore_into(
 /// Opens the backup log in the node's destination, if it has one.
 pub(super) fn configured_log(config: &Config, cluster: ClusterId) -> Result<Option<LogStore>, BackupError> {
     Ok(Destination::open(&config.backup)?.map(|destination| LogStore::open(&destination, cluster)))
-}
-
-/// The node's advertised addresses.
-struct Addresses {
-    peer: String,
-    api: String,
-}
-
-impl Addresses {
-    fn from_config(config: &Config) -> Result<Self, BackupError> {
-        Ok(Self { peer: advertised_address("peer", &config.peer)?, api: advertised_address("api", &config.api)? })
-    }
 }
 
 /// Returns the advertised address of a port. A restore binds no port, so the address must come from the settings.
@@ -322,7 +309,7 @@ fn write_seal(
     let (new_seal, shares) = match (kind, options.shares) {
         (SealKind::Passphrase, _) => (NewSeal::Passphrase(passphrase.expose()), Vec::new()),
         (SealKind::Shamir | SealKind::AwsKms, Some((shares, threshold))) => {
-            let (quorum, shares) = seal::generate_shares(cluster, threshold, shares).map_err(|error| failed(&error))?;
+            let (quorum, shares) = seal::generate_shares(cluster, threshold, shares).map_err(failed)?;
             (NewSeal::Shamir(quorum), shares)
         }
         (SealKind::Pkcs11, _) => (NewSeal::Pkcs11, Vec::new()),
@@ -332,9 +319,9 @@ fn write_seal(
         SealContext { dir, cluster, hsm: options.config.hsm.as_ref(), aws_kms: options.config.aws_kms.as_ref() };
     let mut seals = vec![new_seal];
     if kind == SealKind::AwsKms {
-        seals.push(NewSeal::AwsKms(AwsKmsSeal::generate(context.aws_kms, cluster).map_err(|error| failed(&error))?));
+        seals.push(NewSeal::AwsKms(AwsKmsSeal::generate(context.aws_kms, cluster).map_err(failed)?));
     }
-    seal::seal(context, seals, root).map_err(|error| failed(&error))?;
+    seal::seal(context, seals, root).map_err(failed)?;
     Ok(shares)
 }
 
@@ -348,7 +335,7 @@ fn write_audit(
 ) -> Result<(), BackupError> {
     let (store, state) = (open_audit_store(dir, new_generation.node, &options.config)?, &new_generation.state);
     for head in state.audit_heads().into_iter().filter(|head| head.log != LogName::Cluster) {
-        AuditLogWriter::start(&store, state, head.log).map_err(|error| failed(&error))?;
+        AuditLogWriter::start(&store, state, head.log).map_err(failed)?;
     }
     let written = write_cluster_log(&store, new_generation, replayed, |writer, _| {
         copy_backup_records(backup, &options.identities, writer)
@@ -366,18 +353,17 @@ pub(super) fn write_cluster_log(
     copy_stored: impl FnOnce(&mut AuditLogWriter<'_>, u64) -> Result<(), BackupError>,
 ) -> Result<(), BackupError> {
     let expected = generation.state.cluster_audit_head();
-    let mut writer =
-        AuditLogWriter::start(store, &generation.state, LogName::Cluster).map_err(|error| failed(&error))?;
+    let mut writer = AuditLogWriter::start(store, &generation.state, LogName::Cluster).map_err(failed)?;
     let unpruned = replayed.into_iter().filter(|leaf| leaf.index >= writer.end.size());
     let tail: Vec<Vec<u8>> = unpruned.map(|leaf| leaf.bytes).chain(generation.record.clone()).collect();
     copy_stored(&mut writer, expected.size.saturating_sub(tail.len() as u64))?;
     for page in tail.chunks(limits::PAGE_SIZE_MAX) {
-        writer.append(page.to_vec()).map_err(|error| failed(&error))?;
+        writer.append(page.to_vec()).map_err(failed)?;
     }
     if store.head(LogName::Cluster) == Some(expected) {
         return Ok(());
     }
-    Err(failed(&"the cluster audit log does not match the audit head in the state: use another node or backup"))
+    Err(failed("the cluster audit log does not match the audit head in the state: use another node or backup"))
 }
 
 /// Appends the backup's audit records from the writer's position on.
@@ -394,12 +380,12 @@ pub(super) fn copy_backup_records(
         }
         if batch.len() < limits::PAGE_SIZE_MAX { Ok(()) } else { writer.append(std::mem::take(&mut batch)) }
     })?;
-    writer.append(batch).map_err(|error| failed(&error))
+    writer.append(batch).map_err(failed)
 }
 
 /// Opens the audit logs in a data directory that no running node uses.
 pub(crate) fn open_audit_store(dir: &DataDir, node: NodeId, config: &Config) -> Result<AuditStore, BackupError> {
-    AuditStore::open(&dir.join("audit"), node, &[], config.audit.reserve_bytes).map_err(|error| failed(&error))
+    AuditStore::open(&dir.join("audit"), node, &[], config.audit.reserve_bytes).map_err(failed)
 }
 
 /// Writes one audit log of a new generation. Its methods block.
@@ -437,15 +423,15 @@ pub(crate) fn write_state(
 ) -> Result<(), BackupError> {
     let member = Member { address: peer_address.to_owned(), spki: ca::spki_hash(&signer.spki_der()) };
     let config = raft::Config::new(cluster, new_generation.node, dir.path());
-    let cipher = StorageCipher::new(&[], root, new_generation.node).map_err(|error| failed(&error))?;
+    let cipher = StorageCipher::new(&[], root, new_generation.node).map_err(failed)?;
     raft::seed(&config, Arc::new(cipher), member.clone(), new_generation.state.index(), |out| {
         state::write_snapshot(&new_generation.state, out)
     })
-    .map_err(|error| failed(&error))?;
+    .map_err(failed)?;
     let mut members = Members::default();
     members.all.insert(new_generation.node, member);
     members.voters.insert(new_generation.node);
-    write_members(dir, &members).map_err(|error| failed(&error))
+    write_members(dir, &members).map_err(failed)
 }
 
 /// Stores the trust document of the new generation, which the node serves until it is first unsealed.
@@ -455,8 +441,8 @@ pub(crate) fn write_trust_document(
     keyring: &Keyring,
 ) -> Result<(), BackupError> {
     let state = &new_generation.state;
-    let document = trust_document::sign(state, keyring, state.key_set()).map_err(|refusal| failed(&refusal.message))?;
-    dir.write_private(trust_document::TRUST_FILE, &document.encode_to_vec()).map_err(|error| failed(&error))
+    let document = trust_document::sign(state, keyring, state.key_set()).map_err(|refusal| failed(refusal.message))?;
+    dir.write_private(trust_document::TRUST_FILE, &document.encode_to_vec()).map_err(failed)
 }
 
 /// Locks the data directory, which must be absent or empty, and restricts it to its owner.
@@ -467,7 +453,7 @@ pub(crate) fn open_empty(data: &Path) -> Result<DataDir, BackupError> {
         let _ = fs::set_permissions(data, fs::Permissions::from_mode(0o700));
     }
     let dir = DataDir::open(data).map_err(|error| {
-        failed(&format!("{error}; restore as the node's user, into a directory that this user owns"))
+        failed(format!("{error}; restore as the node's user, into a directory that this user owns"))
     })?;
     // Another restore may have completed before the lock was taken.
     check_empty(data)?;
@@ -494,7 +480,7 @@ fn check_empty(data: &Path) -> Result<(), BackupError> {
 
 /// Creates or clears the staging directory. It is locked, so concurrent restores cannot interfere.
 pub(crate) fn create_staging_dir(temporary: &Path) -> Result<DataDir, BackupError> {
-    let dir = DataDir::open(temporary).map_err(|error| failed(&error))?;
+    let dir = DataDir::open(temporary).map_err(failed)?;
     let io = BackupError::io(temporary);
     for entry in fs::read_dir(temporary).map_err(&io)? {
         let path = entry.map_err(&io)?.path();
@@ -504,12 +490,6 @@ pub(crate) fn create_staging_dir(temporary: &Path) -> Result<DataDir, BackupErro
         if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }.map_err(&io)?;
     }
     Ok(dir)
-}
-
-/// Syncs the parent directory, so that a newly created data directory is durable. Ignores errors, because the parent of
-/// an existing data directory may be unreadable.
-fn sync_parent(data: &Path) {
-    let _ = sync(parent(data));
 }
 
 /// Syncs a directory recursively. Its contents must be durable before it is renamed.
@@ -529,6 +509,6 @@ fn sync(path: &Path) -> Result<(), BackupError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(BackupError::io(path))
 }
 
-pub(crate) fn failed(error: &dyn std::fmt::Display) -> BackupError {
+pub(crate) fn failed(error: impl std::fmt::Display) -> BackupError {
     BackupError::Failed(error.to_string())
 }

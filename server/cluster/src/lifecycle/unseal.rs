@@ -23,7 +23,7 @@ use crate::lifecycle::startup::{StartupError, begin_audit, finish_or_stop, start
 use crate::lifecycle::unseal_failure::report;
 use crate::lifecycle::{join, sealed_peer_port};
 use crate::phase_control::PhaseControl;
-use crate::seal::{SealContext, SealCredential, SealError, SealRecord, seal_refusal};
+use crate::seal::{SealContext, SealCredential, SealError, SealRecord};
 use crate::{manual_seal, seal};
 
 /// Unseals the node by decrypting the root key with `input`.
@@ -55,7 +55,12 @@ pub(crate) async fn unseal(
             return Err(Refusal::new(Reason::NotInitialized, text));
         }
         Phase::Removed(_) => return node.unsealed().map(drop),
-        Phase::Admitted(membership) => return unseal_admitted_node(node, membership, &input, principal, origin).await,
+        Phase::Admitted(membership) => {
+            let UnsealInput::Passphrase(passphrase) = &input else { return Err(SealError::NoShares.into()) };
+            let root = join::obtain_root_key(node, &membership, passphrase.expose()).await?;
+            let source = UnsealSource { principal, origin, method: None };
+            return complete_unseal(node, membership, vec![root], source).await;
+        }
         Phase::Sealed(membership) => membership,
     };
     let record = check_files(node, &membership)?;
@@ -82,29 +87,9 @@ pub(crate) async fn unseal_from_peer(node: &Arc<Node>, roots: Vec<Root>, peer: N
         return Ok(());
     }
     check_files(node, &membership)?;
-    let method = format!("root key from nodes/{}", peer.0);
-    complete_unseal(
-        node,
-        membership,
-        roots,
-        UnsealSource { principal: Principal::Node(peer), origin: RequestOrigin::default(), method: Some(method) },
-    )
-    .await
-}
-
-/// Unseals a newly admitted node, which fetches the root key from a peer and protects it with its own seal.
-async fn unseal_admitted_node(
-    node: &Arc<Node>,
-    membership: Membership,
-    input: &UnsealInput,
-    principal: Principal,
-    origin: RequestOrigin,
-) -> Result<(), Refusal> {
-    let UnsealInput::Passphrase(passphrase) = input else {
-        return Err(seal_refusal(&SealError::NoShares));
-    };
-    let root = join::obtain_root_key(node, &membership, passphrase.expose()).await?;
-    complete_unseal(node, membership, vec![root], UnsealSource { principal, origin, method: None }).await
+    let method = Some(format!("root key from nodes/{}", peer.0));
+    let source = UnsealSource { principal: Principal::Node(peer), origin: RequestOrigin::default(), method };
+    complete_unseal(node, membership, roots, source).await
 }
 
 async fn complete_unseal(
@@ -155,7 +140,7 @@ fn submit_share(
             Err(why) => matched = Err(why.into()),
         }
     }
-    let (quorum, share) = matched.map_err(|error| seal_refusal(&error))?;
+    let (quorum, share) = matched?;
     let mut shares = node.local::<PhaseControl>().shares.lock();
     let now = Instant::now();
     shares.add(&quorum.id, share, now);
@@ -164,10 +149,9 @@ fn submit_share(
     }
     let collected = shares.take(&quorum.id);
     let numbers: Vec<_> = collected.iter().map(|share| share.index.to_string()).collect();
-    let key = quorum.combine(&collected).map_err(|_| seal_refusal(&SealError::UnsealFailed))?;
+    let key = quorum.combine(&collected).map_err(|_| SealError::UnsealFailed)?;
     let seal_context = SealContext::new(node, cluster);
-    let decrypted =
-        seal::unseal(record, seal_context, SealCredential::ShamirKey(&key)).map_err(|error| seal_refusal(&error))?;
+    let decrypted = seal::unseal(record, seal_context, SealCredential::ShamirKey(&key))?;
     Ok(Some((decrypted.roots, format!("seal {}, shares {}", decrypted.slot, numbers.join(", ")))))
 }
 
@@ -259,7 +243,7 @@ async fn decrypt_root_keys(
             "this node's seal needs {} shares: submit each with `chancery seal unseal --share-file FILE`",
             quorum.threshold
         );
-        return Err(Refusal::new(Reason::InvalidArgument, text));
+        return Err(Refusal::invalid(text));
     }
     let cluster = membership.cluster();
     let own = Arc::clone(node);
@@ -274,7 +258,7 @@ async fn decrypt_root_keys(
     });
     let decrypted = decrypted.await.map_err(log_internal)?.map_err(|error| match error {
         SealError::DataDir(_) | SealError::Memory(_) => report(node, error),
-        error => seal_refusal(&error),
+        error => Refusal::from(error),
     })?;
     Ok((decrypted.roots, format!("seal {}, {}", decrypted.slot, decrypted.kind)))
 }

@@ -217,27 +217,30 @@ pub(crate) fn read_passphrase(path: &Path) -> Result<SecretBytes, Refusal> {
     Ok(SecretBytes::from_vec(content.expose().trim_ascii_end().to_vec()))
 }
 
-/// Converts a seal error into a refusal whose reason distinguishes bad input from an internal failure.
-pub(crate) fn seal_refusal(error: &SealError) -> Refusal {
-    match error {
-        SealError::UnsealFailed
-        | SealError::Share(_)
-        | SealError::Hsm(_)
-        | SealError::HsmNotConfigured
-        | SealError::AwsKms(_) => Refusal::new(Reason::UnsealFailed, error.to_string()),
-        SealError::PassphraseMissing
-        | SealError::PassphraseTooShort
-        | SealError::NoShares
-        | SealError::NoShamirSeal => Refusal::new(Reason::InvalidArgument, error.to_string()),
-        SealError::NoSlot(_) => Refusal::new(Reason::NotFound, error.to_string()),
-        SealError::DuplicateFileSeal => Refusal::new(Reason::AlreadyExists, error.to_string()),
-        SealError::LastSlot
-        | SealError::NoRecoveryShares
-        | SealError::RootKeyStaged(_)
-        | SealError::RootKeysChanged => Refusal::new(Reason::PreconditionFailed, error.to_string()),
-        SealError::TooManySeals | SealError::TooManyEpochs => Refusal::new(Reason::LimitExceeded, error.to_string()),
-        SealError::OtherCluster { .. } => Refusal::new(Reason::AlreadyInitialized, error.to_string()),
-        SealError::Memory(_) | SealError::DataDir(_) => log_internal(error),
+impl From<SealError> for Refusal {
+    /// Chooses a reason that distinguishes bad input from an internal failure.
+    fn from(error: SealError) -> Self {
+        let reason = match error {
+            SealError::UnsealFailed
+            | SealError::Share(_)
+            | SealError::Hsm(_)
+            | SealError::HsmNotConfigured
+            | SealError::AwsKms(_) => Reason::UnsealFailed,
+            SealError::PassphraseMissing
+            | SealError::PassphraseTooShort
+            | SealError::NoShares
+            | SealError::NoShamirSeal => Reason::InvalidArgument,
+            SealError::NoSlot(_) => Reason::NotFound,
+            SealError::DuplicateFileSeal => Reason::AlreadyExists,
+            SealError::LastSlot
+            | SealError::NoRecoveryShares
+            | SealError::RootKeyStaged(_)
+            | SealError::RootKeysChanged => Reason::PreconditionFailed,
+            SealError::TooManySeals | SealError::TooManyEpochs => Reason::LimitExceeded,
+            SealError::OtherCluster { .. } => Reason::AlreadyInitialized,
+            SealError::Memory(_) | SealError::DataDir(_) => return log_internal(error),
+        };
+        Self::new(reason, error.to_string())
     }
 }
 

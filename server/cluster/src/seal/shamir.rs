@@ -64,9 +64,7 @@ impl ShamirParams {
         (usize::from(shamir::THRESHOLD_MIN)..=shares).contains(&usize::from(self.threshold))
             && shares <= usize::from(limits::SEAL_SHARES_MAX)
     }
-}
 
-impl ShamirParams {
     /// Validates and converts public parameters that were generated elsewhere.
     ///
     /// # Errors

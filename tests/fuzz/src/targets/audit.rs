@@ -110,8 +110,7 @@ fn leaf(input: &[u8]) {
         });
         assert_eq!(verify_log(record.log, [input], &head).is_valid(), record.index == 0);
     }
-    let report = verify_log(LogName::Cluster, input.split(|byte| *byte == b'\n'), &[]);
-    assert_eq!(report.is_valid(), report.first_bad_position().is_none());
+    verify_log(LogName::Cluster, input.split(|byte| *byte == b'\n'), &[]);
 }
 
 fn note_signer() -> NoteSigner {

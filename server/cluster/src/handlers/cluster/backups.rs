@@ -7,8 +7,7 @@ use std::sync::Arc;
 use ::audit::{Detail, Outcome};
 use kernel::node::unsealed::UnsealedNode;
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::query;
-use kernel::pipeline::query::{Consistency, Query};
+use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::cluster::v1 as wire;
@@ -35,7 +34,7 @@ impl Query<ClusterFeature, ServerStreaming> for wire::CreateBackupRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let unsealed = context.node.unsealed()?;
         let backup = PreparedBackup::prepare(context.node, &unsealed).await?;
         let manifest = backup.manifest();
@@ -65,9 +64,8 @@ impl BackupTask {
     /// Streams the backup, then writes an audit record that says whether it was sent completely.
     async fn run(self) {
         let Self { unsealed, caller, backup, sender } = self;
-        let out = ChunkWriter { unsealed: Arc::clone(&unsealed), sender: sender.clone(), buffer: Vec::new() };
+        let mut out = ChunkWriter { unsealed: Arc::clone(&unsealed), sender: sender.clone(), buffer: Vec::new() };
         let written = tokio::task::spawn_blocking(move || {
-            let mut out = out;
             let written = backup.write(&mut out)?;
             out.send_chunk().map(|()| written)
         });
@@ -134,7 +132,7 @@ impl Write for ChunkWriter {
 impl Query<ClusterFeature> for wire::ListBackupsRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListBackupsResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListBackupsResponse, Detail), Refusal> {
         let settings = &context.node.config.backup;
         let (size, after) =
             (page::size(self.page_size)?, page::parse_token(&self.page_token, |text| Some(text.to_owned()))?);

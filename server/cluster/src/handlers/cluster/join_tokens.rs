@@ -1,24 +1,20 @@
 //! `ClusterService`: listing and revoking join tokens, and choosing the seal type of a joining node.
 
 use audit::Detail;
-use kernel::pipeline::mutation::Mutation;
-use kernel::pipeline::query::Query;
-use kernel::pipeline::{mutation, query};
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::cluster::v1 as wire;
 use state::rows::Token;
 use state::{Command, JoinKind, JoinTokenCommand, SealKind, State};
-use types::{Reason, Refusal, TokenId};
+use types::{Refusal, TokenId};
 
 use crate::ClusterFeature;
 
 impl Query<ClusterFeature> for wire::ListJoinTokensRequest {
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::ListJoinTokensResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListJoinTokensResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, TokenId::from_hex)?;
         let size = page::size(self.page_size)?;
         let page = list_page(&self.filter, "chancery.cluster.v1.JoinToken", size, after, |after, size| {
@@ -33,12 +29,12 @@ impl Query<ClusterFeature> for wire::ListJoinTokensRequest {
 impl Mutation<ClusterFeature> for wire::RevokeJoinTokenRequest {
     request_fields!(dry);
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         // The value is not repeated in the error: it may be the secret token, passed by mistake.
-        let id = self.name.strip_prefix("tokens/").and_then(TokenId::from_hex).ok_or_else(|| {
-            let text = "`name` must be tokens/ID: `chancery cluster token list` shows the ids";
-            Refusal::new(Reason::InvalidArgument, text)
-        })?;
+        let id =
+            self.name.strip_prefix("tokens/").and_then(TokenId::from_hex).ok_or_else(|| {
+                Refusal::invalid("`name` must be tokens/ID: `chancery cluster token list` shows the ids")
+            })?;
         Ok(Command::JoinToken(JoinTokenCommand::Revoke { id }))
     }
 }
@@ -50,12 +46,11 @@ impl Mutation<ClusterFeature> for wire::RevokeJoinTokenRequest {
 pub(crate) fn choose_seal(state: &State, offered: &[String]) -> Result<SealKind, Refusal> {
     let allowed = state.allowed_seals();
     let mut kinds = offered.iter().filter_map(|name| SealKind::parse(name));
-    kinds.clone().find(|kind| allowed.contains(kind)).or_else(|| kinds.next()).ok_or_else(|| {
-        Refusal::new(
-            Reason::InvalidArgument,
-            "`seal_types` must name one of file, passphrase, shamir, pkcs11 and awskms",
-        )
-    })
+    kinds
+        .clone()
+        .find(|kind| allowed.contains(kind))
+        .or_else(|| kinds.next())
+        .ok_or_else(|| Refusal::invalid("`seal_types` must name one of file, passphrase, shamir, pkcs11 and awskms"))
 }
 
 fn to_wire(id: &TokenId, token: &Token) -> wire::JoinToken {

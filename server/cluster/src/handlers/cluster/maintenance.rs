@@ -5,8 +5,7 @@ use std::sync::Arc;
 use audit::Detail;
 use kernel::node::Node;
 use kernel::node::unsealed::{UnsealedNode, no_leader};
-use kernel::pipeline::query;
-use kernel::pipeline::query::{Consistency, Query};
+use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::pipeline::relay::RelayedQuery;
 use proto::cluster::v1 as wire;
 use types::{NodeId, Reason, Refusal, ResourceKind};
@@ -27,10 +26,7 @@ impl Query<ClusterFeature> for wire::TransferLeaderRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
 
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::TransferLeaderResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::TransferLeaderResponse, Detail), Refusal> {
         let unsealed = context.unsealed;
         let leader = unsealed.raft.leader().ok_or_else(no_leader)?;
         let to = (self.node != 0).then_some(NodeId(self.node));
@@ -64,7 +60,7 @@ impl Query<ClusterFeature> for wire::DrainNodeRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::DrainNodeResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::DrainNodeResponse, Detail), Refusal> {
         let (node, unsealed, id) = (context.node, context.unsealed, NodeId(self.node));
         if id != unsealed.node {
             // The request could not be relayed to the node that it names.

@@ -15,9 +15,8 @@ use kernel::common::resource_name;
 use kernel::node::unsealed::{StateView, effective_time};
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::join_tokens::{authenticate_join_token, parse_join_token};
-use kernel::pipeline::mutation::Mutation;
-use kernel::pipeline::query::{Consistency, Query};
-use kernel::pipeline::{mutation, query};
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::request_fields;
 use kernel::wire::{principals, time};
 use proto::cluster::v1 as wire;
@@ -34,7 +33,7 @@ use crate::health::{self, NodeProbe};
 impl Mutation<ClusterFeature> for wire::CreateJoinTokenRequest {
     request_fields!(dry);
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         // A token is valid only while its creator is, and the state can tell that only for a break-glass admin.
         context.state.check_break_glass_admin(&context.caller.principal, "create a join token")?;
         if context.state.unfinished_recovery().is_some_and(|row| !row.has_new_root_key()) {
@@ -61,7 +60,7 @@ impl Mutation<ClusterFeature> for wire::CreateJoinTokenRequest {
 
     fn response(
         &self,
-        context: &mutation::MutationContext<'_>,
+        context: &MutationContext<'_>,
         _reply: &Reply,
     ) -> Result<wire::CreateJoinTokenResponse, Refusal> {
         let id = derive_token_id(context);
@@ -83,7 +82,7 @@ impl Mutation<ClusterFeature> for wire::CreateJoinTokenRequest {
 
 /// Derives the token ID from the caller and the request ID, so that a retry after a lost response returns the same
 /// token.
-fn derive_token_id(context: &mutation::MutationContext<'_>) -> TokenId {
+fn derive_token_id(context: &MutationContext<'_>) -> TokenId {
     let input = format!("{} {}", context.caller.principal, context.request_id);
     let hash = crypto::hash::sha256(input.as_bytes());
     TokenId(hash.first_chunk::<16>().copied().unwrap_or_default())
@@ -93,20 +92,16 @@ fn join_kind(request: &wire::CreateJoinTokenRequest) -> Result<JoinKind, Refusal
     match wire::JoinTokenKind::try_from(request.kind) {
         Ok(wire::JoinTokenKind::Node) if request.replaces == 0 => Ok(JoinKind::Node),
         Ok(wire::JoinTokenKind::Node) => Ok(JoinKind::Replacement(NodeId(request.replaces))),
-        Ok(_) if request.replaces != 0 => {
-            Err(Refusal::new(Reason::InvalidArgument, "`replaces` is only valid for node join tokens"))
-        }
+        Ok(_) if request.replaces != 0 => Err(Refusal::invalid("`replaces` is only valid for node join tokens")),
         Ok(wire::JoinTokenKind::Agent) => {
             AgentName::parse(&request.agent_id).map(JoinKind::Agent).map_err(resource_name::invalid_name)
         }
-        Ok(wire::JoinTokenKind::Unspecified) | Err(_) => {
-            Err(Refusal::new(Reason::InvalidArgument, "`kind` must be node or agent"))
-        }
+        Ok(wire::JoinTokenKind::Unspecified) | Err(_) => Err(Refusal::invalid("`kind` must be node or agent")),
     }
 }
 
 fn token(
-    context: &mutation::MutationContext<'_>,
+    context: &MutationContext<'_>,
     id: TokenId,
     token_row: &state::rows::Token,
     kind: JoinKind,
@@ -139,7 +134,7 @@ impl Mutation<ClusterFeature> for wire::RedeemNodeTokenRequest {
         authenticate_join_token(state, proof, &self.token)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let token = parse_join_token(&self.token)?;
         let spki = context
             .caller
@@ -147,7 +142,7 @@ impl Mutation<ClusterFeature> for wire::RedeemNodeTokenRequest {
             .ok_or_else(|| Refusal::new(Reason::CredentialRejected, "the caller presented no client certificate"))?;
         let parse_address = |field: &str, text: &str| {
             let parsed = Address::parse(text).map(|parse_address| parse_address.to_string());
-            parsed.map_err(|error| Refusal::new(Reason::InvalidArgument, format!("`{field}`: {error}")))
+            parsed.map_err(|error| Refusal::invalid(format!("`{field}`: {error}")))
         };
         Ok(Command::Node(NodeCommand::RedeemToken {
             token: token.id,
@@ -162,11 +157,7 @@ impl Mutation<ClusterFeature> for wire::RedeemNodeTokenRequest {
         }))
     }
 
-    fn response(
-        &self,
-        context: &mutation::MutationContext<'_>,
-        reply: &Reply,
-    ) -> Result<wire::RedeemNodeTokenResponse, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::RedeemNodeTokenResponse, Refusal> {
         let Reply::Node(node) = reply else {
             return Err(Refusal::new(Reason::Internal, "redeeming the join token did not add a node"));
         };
@@ -194,7 +185,7 @@ const WHO_AM_I_BINDINGS_MAX: usize = 100;
 impl Query<ClusterFeature> for wire::WhoAmIRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::WhoAmIResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::WhoAmIResponse, Detail), Refusal> {
         let principal = &context.caller.principal;
         let expires = match principal {
             Principal::Operator(name) => context.state.operator(name).map(|row| row.expires),
@@ -232,10 +223,10 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
     /// Local, because status is needed most when there is no quorum.
     const CONSISTENCY: Consistency = Consistency::Local;
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ClusterStatus, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ClusterStatus, Detail), Refusal> {
         let probes = health::probe_nodes(context.node, context.unsealed, &context.state).await;
         let raft = context.unsealed.raft.status();
-        let survival = health::survival(&context.state, &raft.members, &probes);
+        let survival = health::facts(&context.state, &raft.members, &probes).survival();
         let mut nodes: Vec<_> = probes.iter().map(|probe| node_status(&context.state, &raft.members, probe)).collect();
         // Nodes that were removed but are still in the Raft membership.
         let leaving = raft.members.all.iter().filter(|(id, _)| context.state.node(**id).is_none());

@@ -5,7 +5,7 @@ use kernel::request_fields;
 use kernel::wire::time;
 use proto::cluster::v1 as wire;
 use state::{ClusterCommand, ClusterLimits, Command, Reply, State};
-use types::{Reason, Refusal};
+use types::Refusal;
 
 use crate::ClusterFeature;
 
@@ -14,10 +14,7 @@ impl Mutation<ClusterFeature> for wire::SetLeaseRequest {
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let lease = self.lease_duration.as_ref().ok_or_else(|| {
-            Refusal::new(
-                Reason::InvalidArgument,
-                "`lease` is missing: specify how long a node may serve without contact with the leader",
-            )
+            Refusal::invalid("`lease` is missing: specify how long a node may serve without contact with the leader")
         })?;
         Ok(Command::Cluster(ClusterCommand::SetLease { duration: time::parse_duration("lease", lease)? }))
     }
@@ -37,7 +34,7 @@ impl Mutation<ClusterFeature> for wire::SetLimitsRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let counts = self.max_agents.or(self.max_entries).or(self.max_bindings).or(self.max_namespace_bindings);
         if counts.or(self.max_memory_mib).is_none() {
-            return Err(Refusal::new(Reason::InvalidArgument, "nothing to change: specify at least one limit"));
+            return Err(Refusal::invalid("nothing to change: specify at least one limit"));
         }
         let old = context.state.limits();
         Ok(Command::Cluster(ClusterCommand::SetLimits(ClusterLimits {
@@ -79,8 +76,7 @@ impl Mutation<ClusterFeature> for wire::ConfirmTimeRequest {
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let to = self.to_time.as_ref().map(|to| time::time("to", to)).transpose()?.ok_or_else(|| {
-            let text = "`to` is missing: specify the end time of the clock jump that you are confirming";
-            Refusal::new(Reason::InvalidArgument, text)
+            Refusal::invalid("`to` is missing: specify the end time of the clock jump that you are confirming")
         })?;
         Ok(Command::Cluster(ClusterCommand::ConfirmTime { to }))
     }

@@ -204,11 +204,6 @@ pub(crate) fn seal_status_with(node: &Arc<Node>, record: Option<&seal::SealRecor
     }
 }
 
-/// Returns the node's seal types, or the type it will use if it has no seal yet.
-fn seal_type(node: &Node) -> String {
-    seal_type_name(seal::read(&node.data_dir).ok().flatten().as_ref(), node)
-}
-
 fn slot(slot: &seal::Slot) -> wire::SealSlot {
     let shares = slot.shares();
     wire::SealSlot {
@@ -220,6 +215,7 @@ fn slot(slot: &seal::Slot) -> wire::SealSlot {
     }
 }
 
+/// Returns the node's seal types, or the type it will use if it has no seal yet.
 fn seal_type_name(record: Option<&seal::SealRecord>, node: &Node) -> String {
     let pending = || pending_seal(&node.config, &node.data_dir).map_or("", SealKind::as_str).to_owned();
     record.map_or_else(pending, seal::SealRecord::kind_names)
@@ -254,5 +250,6 @@ async fn record_local_seal(node: &Node, request: &wire::SealRequest) -> Result<w
 }
 
 fn sealed_status(node: &Node, number: u64) -> wire::SealStatus {
-    wire::SealStatus { sealed: true, seal_type: seal_type(node), initialized: true, node: number, ..Default::default() }
+    let seal_type = seal_type_name(seal::read(&node.data_dir).ok().flatten().as_ref(), node);
+    wire::SealStatus { sealed: true, seal_type, initialized: true, node: number, ..Default::default() }
 }

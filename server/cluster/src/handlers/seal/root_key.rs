@@ -2,9 +2,8 @@
 //! replicated state; the nodes then perform the rotation in the background.
 
 use audit::Detail;
-use kernel::pipeline::mutation::Mutation;
-use kernel::pipeline::query::Query;
-use kernel::pipeline::{mutation, query};
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext};
 use kernel::request_fields;
 use kernel::wire::time;
 use proto::cluster::v1 as wire;
@@ -17,14 +16,14 @@ use crate::seal::ShamirParams;
 impl Mutation<ClusterFeature> for wire::RotateRootKeyRequest {
     request_fields!(dry);
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let quorum = self.shamir.as_ref().map(ShamirParams::from_wire).transpose()?;
         let quorum = quorum.map(|quorum| serde_json::to_vec(&quorum)).transpose();
         let quorum = quorum.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))?;
         Ok(Command::RootKey(RootKeyCommand::Rotate { quorum }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::RootKey, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::RootKey, Refusal> {
         Ok(root_key_status(context.state))
     }
 }
@@ -32,17 +31,17 @@ impl Mutation<ClusterFeature> for wire::RotateRootKeyRequest {
 impl Mutation<ClusterFeature> for wire::CancelRootKeyRotationRequest {
     request_fields!(dry);
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::RootKey(RootKeyCommand::CancelRotation))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::RootKey, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::RootKey, Refusal> {
         Ok(root_key_status(context.state))
     }
 }
 
 impl Query<ClusterFeature> for wire::GetRootKeyRequest {
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::RootKey, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::RootKey, Detail), Refusal> {
         Ok((root_key_status(&context.state), Detail::new()))
     }
 }

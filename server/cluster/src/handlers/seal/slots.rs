@@ -4,8 +4,7 @@
 use audit::Detail;
 use crypto::SecretBytes;
 use kernel::node::unsealed::UnsealedNode;
-use kernel::pipeline::query;
-use kernel::pipeline::query::{Consistency, Query};
+use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::add_seal_request::Seal;
 use state::{Command, NodeChange, NodeCommand};
@@ -15,14 +14,14 @@ use super::{approval, seal_status, seal_status_with};
 use crate::ClusterFeature;
 use crate::handlers::cluster::maintenance::mark_dry_run;
 use crate::phase_control::PhaseControl;
-use crate::seal::{SealRecord, SealSpec, SealStore, ShamirParams, seal_refusal};
+use crate::seal::{SealRecord, SealSpec, SealStore, ShamirParams};
 
 impl Query<ClusterFeature> for wire::AddSealRequest {
     /// Authorization needs a linearizable read, because the new seal can unseal the node permanently.
     const CONSISTENCY: Consistency = Consistency::Linearizable;
     const REQUIRES_LEASE: bool = false;
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
         let request = parse_request_id(&self.request_id)?;
         let redacted = approval::without_passphrase(&self);
         let (kind, addition) = match self.seal {
@@ -33,21 +32,15 @@ impl Query<ClusterFeature> for wire::AddSealRequest {
             Some(Seal::Shamir(seal)) => ("shamir", SealSpec::Shamir(ShamirParams::from_wire(&seal)?)),
             Some(Seal::Pkcs11(wire::Pkcs11Seal {})) => ("pkcs11", SealSpec::Pkcs11),
             Some(Seal::AwsKms(wire::AwsKmsSeal {})) => ("awskms", SealSpec::AwsKms),
-            None => {
-                return Err(Refusal::new(
-                    Reason::InvalidArgument,
-                    "`seal` is missing: specify the type of seal to add",
-                ));
-            }
+            None => return Err(Refusal::invalid("`seal` is missing: specify the type of seal to add")),
         };
         approval::require(context, redacted).await?;
         if self.validate_only {
-            let seals = SealStore::of(context.unsealed)?.preview_add(addition, &context.unsealed.keyring).await;
-            let status = seal_status_with(context.node, Some(&seals.map_err(|error| seal_refusal(&error))?));
+            let seals = SealStore::of(context.unsealed)?.preview_add(addition, &context.unsealed.keyring).await?;
+            let status = seal_status_with(context.node, Some(&seals));
             return Ok((status, mark_dry_run(Detail::new().text("seal_type", kind), true)));
         }
-        let add_seal = SealStore::of(context.unsealed)?.add(addition, &context.unsealed.keyring, request.0);
-        let slot = add_seal.await.map_err(|error| seal_refusal(&error))?;
+        let slot = SealStore::of(context.unsealed)?.add(addition, &context.unsealed.keyring, request.0).await?;
         tracing::warn!(slot, kind, principal = %context.caller.principal, "added a seal to this node");
         record_seal_kinds(context).await?;
         let detail = Detail::new().count("slot", slot.into()).text("seal_type", kind);
@@ -60,18 +53,17 @@ impl Query<ClusterFeature> for wire::DeleteSealRequest {
     const CONSISTENCY: Consistency = Consistency::Linearizable;
     const REQUIRES_LEASE: bool = false;
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
         parse_request_id(&self.request_id)?;
         let detail = mark_dry_run(Detail::new().count("slot", self.slot.into()), self.validate_only);
         let node = addressed_node(context.unsealed, self.node)?;
-        let remaining =
-            SealStore::of(context.unsealed)?.preview_drop(self.slot).await.map_err(|error| seal_refusal(&error))?;
+        let remaining = SealStore::of(context.unsealed)?.preview_drop(self.slot).await?;
         // A seal's slot number differs between nodes, so the approval must name this node.
         approval::require(context, Self { node, ..self.clone() }).await?;
         if self.validate_only {
             return Ok((seal_status_with(context.node, Some(&remaining)), detail));
         }
-        SealStore::of(context.unsealed)?.drop_slot(self.slot).await.map_err(|error| seal_refusal(&error))?;
+        SealStore::of(context.unsealed)?.drop_slot(self.slot).await?;
         tracing::warn!(slot = self.slot, principal = %context.caller.principal, "deleted a seal from this node");
         record_seal_kinds(context).await?;
         Ok((seal_status(context.node), detail))
@@ -90,7 +82,7 @@ pub(crate) fn addressed_node(unsealed: &UnsealedNode, requested: u64) -> Result<
 
 /// Records this node's seal types in the replicated state. The recorded types determine which seals a joining node or
 /// an admin recovery may use.
-async fn record_seal_kinds(context: &query::QueryContext<'_>) -> Result<(), Refusal> {
+async fn record_seal_kinds(context: &QueryContext<'_>) -> Result<(), Refusal> {
     // Held so that two concurrent changes cannot be recorded in the wrong order.
     let _guard = context.node.local::<PhaseControl>().phase_lock.lock().await;
     let kinds = SealStore::of(context.unsealed)?.read(SealRecord::seal_kinds).await;
@@ -105,7 +97,6 @@ async fn record_seal_kinds(context: &query::QueryContext<'_>) -> Result<(), Refu
 }
 
 fn parse_request_id(text: &str) -> Result<RequestId, Refusal> {
-    RequestId::parse(text).ok_or_else(|| {
-        Refusal::new(Reason::InvalidArgument, format!("`{text}` is not a valid request ID: use a version 7 UUID"))
-    })
+    RequestId::parse(text)
+        .ok_or_else(|| Refusal::invalid(format!("`{text}` is not a valid request ID: use a version 7 UUID")))
 }

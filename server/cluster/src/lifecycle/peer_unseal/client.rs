@@ -79,7 +79,7 @@ fn peers(node: &Arc<Node>, membership: &Membership) -> Result<Vec<Peer>, Refusal
 }
 
 async fn unseal_via_peer(node: &Arc<Node>, membership: &Membership, peer: &mut Peer) -> Result<(), Refusal> {
-    let record = seal::read(&node.data_dir).map_err(|error| seal::seal_refusal(&error))?;
+    let record = seal::read(&node.data_dir)?;
     let record =
         record.ok_or_else(|| Refusal::new(Reason::UnsealFailed, "seal.json is missing from the data directory"))?;
     let recipient = TransferRecipient::generate()?;
@@ -101,12 +101,8 @@ async fn unseal_via_peer(node: &Arc<Node>, membership: &Membership, peer: &mut P
         let id = id.map_err(|_| Refusal::new(Reason::Internal, "the root key ID is malformed"))?;
         // Accept only keys listed in our own seal.json. No other key can decrypt our log.
         if names.contains(&(encrypted.epoch, id)) {
-            received.push(recipient.decrypt_with_aad(
-                &transfer.aad(encrypted.epoch, id),
-                encrypted.epoch,
-                id,
-                &encrypted.ciphertext,
-            )?);
+            let aad = transfer.aad(encrypted.epoch, id);
+            received.push(recipient.decrypt_with_aad(&aad, encrypted.epoch, id, &encrypted.ciphertext)?);
         }
     }
     check_complete(&record, &received)?;

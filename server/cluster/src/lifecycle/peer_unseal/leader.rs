@@ -114,7 +114,7 @@ fn requested_root_keys(
     request: &UnsealPeerRequest,
     lookup: impl Fn(u32, RootId) -> Option<Arc<Root>>,
 ) -> Result<Vec<Arc<Root>>, Refusal> {
-    let malformed = || Refusal::new(Reason::InvalidArgument, "`roots` is not a valid list of root key IDs");
+    let malformed = || Refusal::invalid("`roots` is not a valid list of root key IDs");
     if request.roots.len() > limits::ROOT_EPOCHS_MAX + 1 {
         return Err(malformed());
     }

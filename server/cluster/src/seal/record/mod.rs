@@ -227,12 +227,10 @@ impl SealRecord {
             return Err(SealError::NoRecoveryShares);
         }
         let roots: Vec<&Root> = roots.into_iter().collect();
-        let given: BTreeSet<_> = roots.iter().map(|root| (root.epoch, root.id.0)).collect();
-        let stored: BTreeSet<_> =
-            self.slots.iter().flat_map(|slot| &slot.roots).map(|root| (root.epoch, root.id.0)).collect();
+        let given: BTreeSet<_> = roots.iter().map(|root| (root.epoch, root.id)).collect();
         // The new seal must cover exactly the stored root keys. A difference means that a root key rotation happened in
         // between.
-        if !self.slots.is_empty() && given != stored {
+        if !self.slots.is_empty() && given != self.root_ids() {
             return Err(SealError::RootKeysChanged);
         }
         self.push(parameters, roots, request)

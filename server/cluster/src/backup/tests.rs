@@ -675,6 +675,7 @@ async fn restore_rejects_invalid_settings_before_reading() {
     assert_rejected(|options| options.config.seal = None);
     assert_rejected(|options| options.config.seal = Some(SealKind::Shamir));
     assert_rejected(|options| options.config.seal = Some(SealKind::Passphrase));
+    assert_rejected(|options| options.passphrase = Some(crypto::SecretBytes::from_vec(b"short".to_vec())));
     assert_rejected(|options| (options.config.seal, options.shares) = (Some(SealKind::File), Some((5, 3))));
     assert_rejected(|options| (options.config.peer.advertise, options.shares) = (None, None));
 }

@@ -164,6 +164,7 @@ pub(crate) fn restore_into(
     let api_address = advertised_address("api", &config.api)?;
     let kind = seal_kind(options)?;
     let passphrase = passphrase(options, kind)?;
+    seal::check_passphrase(kind, passphrase.expose()).map_err(|error| BackupError::Settings(error.to_string()))?;
     let mut progress_result = Ok(());
     let source = Source::open(options.source.as_deref(), Some(&config.backup))?;
     let loaded = source.load(ReplayOptions { identities, pinned, until: options.until }, &mut |bytes| {

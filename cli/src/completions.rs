@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use cli_common::{Exit, Failure, output};
+use cli_common::{Failure, output};
 
 /// Arguments of `completions`.
 #[derive(Args, Debug)]
@@ -39,8 +39,7 @@ pub(crate) fn run(args: &CompletionsArgs, mut root: clap::Command) -> Result<(),
 }
 
 fn write_man_pages(out: &Path, root: clap::Command) -> Result<(), Failure> {
-    let failed =
-        |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot write to `{}`: {error}", out.display()));
+    let failed = |error: std::io::Error| Failure::from_file_error("write to", out, &error);
     std::fs::create_dir_all(out).map_err(failed)?;
     clap_mangen::generate_to(root, out).map_err(failed)?;
     output::note(&format!("man pages → {}", out.display()));

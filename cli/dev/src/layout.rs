@@ -94,11 +94,7 @@ impl Layout {
     /// Loads the state saved by an earlier run. Returns `None` for a new directory.
     pub(crate) fn load_state(&self) -> Result<Option<SavedState>, Failure> {
         let path = self.path(STATE_FILE);
-        let content = match private_file::read(&path) {
-            Ok(content) => content,
-            Err(error) if error.is_missing() => return Ok(None),
-            Err(error) => return Err(error.into()),
-        };
+        let Some(content) = private_file::read_if_exists(&path)? else { return Ok(None) };
         let invalid = |reason: String| {
             Failure::new(Exit::Failed, format!("`{}` is invalid: {reason}", path.display())).hint("another --data-dir")
         };

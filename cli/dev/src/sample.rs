@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use chancery_client::envelope::AssociatedData;
-use types::NamespaceName;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
 use crate::step_error::StepError;
@@ -42,8 +41,7 @@ pub(crate) struct PlaintextFile {
 
 /// Returns the namespace and encryption context that the sample's ciphertexts are bound to.
 pub(crate) fn sample_binding() -> Result<AssociatedData, StepError> {
-    let context = chancery_client::envelope::EncryptionContext::new([("tenant", "acme")]);
-    Ok(AssociatedData { namespace: NamespaceName::default_namespace(), context: context?, aad: Vec::new() })
+    Ok(AssociatedData::new("default", [("tenant", "acme")])?)
 }
 
 impl PlaintextFile {
@@ -86,11 +84,6 @@ impl PlaintextFile {
 /// Returns the SHA-256 hash of a file.
 pub(crate) fn file_sha256(path: &Path) -> Result<[u8; 32], StepError> {
     PlaintextFile::read(path).map(|plain| plain.sha256)
-}
-
-/// Returns true if `bytes` equals the sample's plaintext prefix.
-pub(crate) fn matches_prefix(sample: &Sample, bytes: &[u8]) -> bool {
-    bytes == sample.prefix.as_slice()
 }
 
 #[cfg(test)]

@@ -1,19 +1,31 @@
 //! Interprets the cluster status for the tour's readiness checks.
 
-use chancery_client::Client;
+use std::time::Duration;
+
 use chancery_client::proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeRole, NodeStatus};
 
 use crate::dev_cluster::{DevCluster, Node};
 use crate::step_error::StepError;
-use crate::wait::PollResult;
+use crate::wait::{PollResult, poll_until};
 
-/// Fetches the cluster status. An error counts as pending, because a cluster may not respond while it forms or elects a
-/// leader.
-pub(crate) async fn fetch(client: &Client) -> PollResult<ClusterStatus> {
-    match client.cluster().status(GetStatusRequest {}).await {
-        Ok(status) => PollResult::Ready(status),
-        Err(error) => PollResult::Pending(error.to_string()),
-    }
+/// Polls the cluster status until `pending_reason` returns `None`, and returns that status. A failed request counts as
+/// pending, because a cluster may not respond while it forms or elects a leader.
+pub(crate) async fn wait_until(
+    cluster: &mut DevCluster,
+    timeout: Duration,
+    pending_reason: impl Fn(&ClusterStatus, &[Node]) -> Option<String>,
+) -> Result<ClusterStatus, StepError> {
+    poll_until(timeout, async || {
+        cluster.check_running()?;
+        let response = cluster.client()?.cluster().status(GetStatusRequest {}).await;
+        Ok(match response {
+            Ok(status) => {
+                pending_reason(&status, &cluster.nodes).map_or(PollResult::Ready(status), PollResult::Pending)
+            }
+            Err(error) => PollResult::Pending(error.to_string()),
+        })
+    })
+    .await
 }
 
 /// Returns the status of the node that has this node's API address.

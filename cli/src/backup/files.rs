@@ -38,7 +38,7 @@ pub(super) fn keygen(out: &Path, context: &Context) -> Result<(), Failure> {
 pub(super) async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("`{}`: {error}", out.display()));
     private_file::check_replaceable(out).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-    let dir = out.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let dir = private_file::parent_dir(out);
     let mut file = tempfile::NamedTempFile::new_in(dir).map_err(failed)?;
     let client = context.client().await?;
     let pinned = SignerArgs::default().pinned_keys(context)?;

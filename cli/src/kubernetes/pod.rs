@@ -11,7 +11,7 @@ use clap::{Args, ValueEnum};
 use cli_common::admin_socket::admin_channel;
 use cli_common::output::write_bytes;
 use cli_common::{Exit, Failure};
-use prost::Message as _;
+use prost::Message;
 use proto::rpc::RpcChannel as _;
 use tokio::io::AsyncReadExt as _;
 use zeroize::Zeroizing;
@@ -47,19 +47,12 @@ enum Step {
 pub(super) async fn run(PodArgs { step, data_dir }: PodArgs) -> Result<(), Failure> {
     let channel = admin_channel(&data_dir.join("admin.sock")).await?;
     let response = match step {
-        Step::Status => {
-            let response = channel.unary(SealServiceGetStatusRequest {}).await;
-            response.map(|response| response.into_inner().encode_to_vec())
-        }
-        Step::TrustDocument => {
-            let response = channel.unary(GetTrustDocumentRequest::default()).await;
-            response.map(|response| response.into_inner().encode_to_vec())
-        }
+        Step::Status => channel.unary(SealServiceGetStatusRequest {}).await.map(encode),
+        Step::TrustDocument => channel.unary(GetTrustDocumentRequest::default()).await.map(encode),
         Step::Init => {
             let request = InitRequest::decode(read_input().await?.as_slice())
                 .map_err(|_| Failure::new(Exit::Invalid, "the input is not an InitRequest"))?;
-            let response = channel.unary(request).await;
-            response.map(|response| response.into_inner().encode_to_vec())
+            channel.unary(request).await.map(encode)
         }
         Step::Join => return send_token(&data_dir.join(server::JOIN_SOCKET), &read_input().await?).await,
     };
@@ -71,4 +64,8 @@ async fn read_input() -> Result<Zeroizing<Vec<u8>>, Failure> {
     let read = tokio::io::stdin().take(INPUT_BYTES_MAX).read_to_end(&mut input).await;
     read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read stdin: {error}")))?;
     Ok(input)
+}
+
+fn encode<M: Message>(response: tonic::Response<M>) -> Vec<u8> {
+    response.into_inner().encode_to_vec()
 }

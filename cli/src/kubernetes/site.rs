@@ -42,8 +42,7 @@ pub(super) async fn run(SetSiteArgs { node_name, label, config, out }: SetSiteAr
         note(&format!("warning: Kubernetes node `{node_name}` has no label `{label}`, so this pod has no site"));
         config.clone()
     });
-    std::fs::write(&out, config)
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot write `{}`: {error}", out.display())))
+    std::fs::write(&out, config).map_err(|error| Failure::from_file_error("write", &out, &error))
 }
 
 /// Returns `config` with the value of the node's `label` as its site, or `None` if the node has no such label.
@@ -70,8 +69,7 @@ async fn fetch_node(name: &str) -> Result<Value, Failure> {
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(path)
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", path.display())))
+    std::fs::read_to_string(path).map_err(|error| Failure::from_file_error("read", path, &error))
 }
 
 #[cfg(test)]

@@ -118,8 +118,10 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
         }
         stop_on_signal.cancel();
     });
-    let token = join.as_ref().map(encode_join_token).transpose()?;
-    let node = server::run(config, token, drain, stop.clone());
+    // The node redeems the encoded token. It was parsed only to reject a corrupt one early.
+    let token = join.as_ref().map(JoinToken::encode).transpose();
+    let token = token.map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?;
+    let node = server::run(config, token.map(|text| text.as_str().to_owned()), drain, stop.clone());
     tokio::pin!(node);
     let result = tokio::select! {
         result = &mut node => result,
@@ -162,10 +164,4 @@ async fn unseal(admin_socket: &Path, passphrase: Option<SecretBytes>) -> Result<
     channel.unary(request).await.map_err(|status| Error::from_status(&status))?;
     note("The node is unsealed, and Ctrl-C stops it. In another terminal, try `chancery console`.");
     Ok(())
-}
-
-/// Encodes a join token for the node to redeem. The token is parsed first only to reject a corrupt one early.
-fn encode_join_token(token: &JoinToken) -> Result<String, Failure> {
-    let text = token.encode().map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?;
-    Ok(text.as_str().to_owned())
 }

@@ -1,7 +1,5 @@
 //! Tells a long-running command when to stop.
 
-use std::future::Future;
-
 use cli_common::process::stdin_closed;
 use cli_common::{Exit, Failure};
 use tokio::signal::unix::{SignalKind, signal};

@@ -13,7 +13,7 @@
 use std::io;
 use std::ops::Range;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
@@ -182,10 +182,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityRewriter<S> {
         while this.ready_len == 0 && !this.is_eof {
             let mut bytes = [0; 4_096];
             let mut read = ReadBuf::new(&mut bytes);
-            match Pin::new(&mut this.stream).poll_read(cx, &mut read) {
-                Poll::Ready(Ok(())) => {}
-                other => return other,
-            }
+            ready!(Pin::new(&mut this.stream).poll_read(cx, &mut read))?;
             this.is_eof = read.filled().is_empty();
             this.buffer.extend_from_slice(read.filled());
             this.rewrite_buffered();

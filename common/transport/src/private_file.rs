@@ -154,6 +154,17 @@ pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     read_up_to(path, MAX_FILE_BYTES)
 }
 
+/// Like [`read`], but returns `None` if the file is missing.
+///
+/// # Errors
+/// Fails in the other cases of [`read`].
+pub fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
+    match read(path) {
+        Err(error) if error.is_missing() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// Like [`read`], with a size limit of `max_bytes`.
 ///
 /// # Errors
@@ -234,9 +245,15 @@ fn read_checked(
     max_bytes: u64,
     check_metadata: impl FnOnce(&fs::Metadata) -> Result<(), FileError>,
 ) -> Result<Vec<u8>, FileError> {
-    let file = open_checked(path, check_metadata)?;
-    let bytes = file.metadata().map_err(FileError::io(path))?.len().min(max_bytes);
-    read_limited(path, file, bytes, max_bytes)
+    // O_NONBLOCK keeps a FIFO at this path from blocking the open before the check below rejects it.
+    let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
+    let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(FileError::io(path))?;
+    let metadata = file.metadata().map_err(FileError::io(path))?;
+    if !metadata.is_file() {
+        return Err(FileError::NotRegularFile { path: path.to_owned() });
+    }
+    check_metadata(&metadata)?;
+    read_limited(path, file, metadata.len().min(max_bytes), max_bytes)
 }
 
 /// Reads a file that is expected to have at most `bytes`.
@@ -280,21 +297,6 @@ pub fn check_dir(path: &Path) -> Result<(), FileError> {
         return Err(FileError::Io { path: path.to_owned(), source: io::ErrorKind::NotADirectory.into() });
     }
     check_private(path, &metadata, 0o700)
-}
-
-fn open_checked(
-    path: &Path,
-    check_metadata: impl FnOnce(&fs::Metadata) -> Result<(), FileError>,
-) -> Result<File, FileError> {
-    // O_NONBLOCK keeps a FIFO at this path from blocking the open before the check below rejects it.
-    let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
-    let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(FileError::io(path))?;
-    let metadata = file.metadata().map_err(FileError::io(path))?;
-    if !metadata.is_file() {
-        return Err(FileError::NotRegularFile { path: path.to_owned() });
-    }
-    check_metadata(&metadata)?;
-    Ok(file)
 }
 
 fn check_private(path: &Path, metadata: &fs::Metadata, expected: u32) -> Result<(), FileError> {

@@ -144,20 +144,17 @@ impl Client {
             .iter()
             .map(|address| NodeConnection::new(address, &tls, &config))
             .collect::<Result<Vec<_>, Error>>()?;
-        let refresh_lock = tokio::sync::Mutex::new(());
-        let (read_policy, mutation_policy, batch_policy) =
-            (HedgePolicy::for_reads(), HedgePolicy::for_mutations(), HedgePolicy::for_batches());
         let timeout = config.timeout;
         let shared = Shared {
             config,
             pins,
             tls,
             trust: Mutex::new(document),
-            refresh_lock,
+            refresh_lock: tokio::sync::Mutex::new(()),
             last_return_check: Mutex::new(Instant::now()),
-            read_policy,
-            mutation_policy,
-            batch_policy,
+            read_policy: HedgePolicy::for_reads(),
+            mutation_policy: HedgePolicy::for_mutations(),
+            batch_policy: HedgePolicy::for_batches(),
         };
         Ok(Self {
             timeout,
@@ -367,7 +364,7 @@ impl Client {
         decode: fn(Bytes) -> Result<A, Status>,
     ) -> ResponseFuture<'_, A> {
         Box::pin(async move {
-            let slot = ResponseSlot::default();
+            let slot = ResponseSlot::new();
             let accept = |response| {
                 slot.put(decode(response)?);
                 Ok(())
@@ -412,7 +409,7 @@ impl Client {
         has_more: bool,
     ) -> ResponseFuture<'_, (mpsc::Sender<Bytes>, EncodedResponses, Address)> {
         Box::pin(async move {
-            let slot = &ResponseSlot::default();
+            let slot = &ResponseSlot::new();
             let attempt = |channel, headers, _| {
                 let (mut sender, more) = mpsc::channel(1);
                 if !has_more {
@@ -663,13 +660,11 @@ type AttemptFn<'a> = dyn Fn(Channel, MetadataMap, Duration) -> Attempt<'a> + Sen
 /// Holds the response of the successful attempt. There is only one, because hedging stops at the first response.
 struct ResponseSlot<A>(Mutex<Option<A>>);
 
-impl<A> Default for ResponseSlot<A> {
-    fn default() -> Self {
+impl<A> ResponseSlot<A> {
+    fn new() -> Self {
         Self(Mutex::new(None))
     }
-}
 
-impl<A> ResponseSlot<A> {
     fn put(&self, response: A) {
         *self.0.lock() = Some(response);
     }

@@ -8,7 +8,7 @@ use types::{Cause, Reason, Refusal};
 
 /// An error from a client call. [`Error::Refused`] is the service's decision; the other variants mean that no node
 /// could serve the call.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A node refused the request. The client has already made any retries that could help.
     Refused {
@@ -30,7 +30,7 @@ pub enum Error {
     /// A stream broke after it was opened. Its output is incomplete, and a new stream may succeed.
     Interrupted(String),
     /// The cluster's trust document could not be verified or cached.
-    Trust(TrustError),
+    Trust(#[from] TrustError),
     /// The client could not be set up. The message says what to change.
     Setup(String),
 }
@@ -131,21 +131,6 @@ impl std::fmt::Display for Error {
             Self::Trust(error) => write!(f, "{error}"),
             Self::Setup(message) => f.write_str(message),
         }
-    }
-}
-
-impl std::error::Error for Error {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Trust(error) => Some(error),
-            _ => None,
-        }
-    }
-}
-
-impl From<TrustError> for Error {
-    fn from(error: TrustError) -> Self {
-        Self::Trust(error)
     }
 }
 

@@ -5,7 +5,6 @@
 //! their request ID makes them idempotent. Node-specific calls are never hedged. Hedges have a budget, so that an
 //! overloaded cluster does not receive every request twice.
 
-use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, CommonState, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
-use types::{Millis, SpiffeId, SpiffeIdError};
+use types::SpiffeId;
 
 use crate::clock;
 use crate::workload::X509Svid;
@@ -88,14 +88,8 @@ pub async fn accept(
 }
 
 fn verifier(svid: &X509Svid, peer: &SpiffeId) -> Result<Arc<SpiffeVerifier>, MtlsError> {
-    let id = SpiffeId::parse(&svid.spiffe_id).map_err(|error: SpiffeIdError| invalid_svid(error))?;
-    let bundle = Bundle {
-        trust_domain: id.trust_domain().clone(),
-        sequence: 0,
-        refresh_hint: Millis::ZERO,
-        roots: svid.bundle.clone(),
-        jwt_keys: Vec::new(),
-    };
+    let id = SpiffeId::parse(&svid.spiffe_id).map_err(invalid_svid)?;
+    let bundle = Bundle { roots: svid.bundle.clone(), ..Bundle::empty(id.trust_domain().clone()) };
     let accepted_ids = AcceptedPeers::Ids([peer.clone()].into());
     Ok(SpiffeVerifier::new(Arc::new(Bundles::from(bundle)), accepted_ids))
 }

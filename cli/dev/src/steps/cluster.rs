@@ -34,13 +34,15 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     } else {
         restart(cluster).await?;
     }
-    let leader = wait_until_ready(cluster).await?;
+    let ready =
+        status::wait_until(cluster, STARTUP_TIMEOUT, |status, nodes| status::not_ready_reason(status, nodes.len()))
+            .await?;
     enroll_agent(cluster).await?;
     let ports: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.port().to_string()).collect();
     let (count, ports) = (cluster.nodes.len(), ports.join(" "));
     let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
     let suffix = if is_new { "" } else { " restarted" };
-    Ok(StepOutcome::Passed(format!("{nodes}{suffix}, leader node-{leader}, api 127.0.0.1:{ports}")))
+    Ok(StepOutcome::Passed(format!("{nodes}{suffix}, leader node-{}, api 127.0.0.1:{ports}", ready.leader)))
 }
 
 /// Checks that the saved ports are free, because a node would report a conflict only in its log. Waits briefly, since
@@ -110,17 +112,9 @@ async fn init(cluster: &mut DevCluster, socket: &Path) -> Result<Profile, StepEr
 async fn join(cluster: &mut DevCluster, index: usize) -> Result<(), StepError> {
     let file = write_join_token(cluster, JoinTokenKind::Node, "").await?;
     cluster.start_node(index, Some(file.clone()))?;
-    poll_until(STARTUP_TIMEOUT, async || {
-        cluster.check_running()?;
-        let status = match status::fetch(cluster.client()?).await {
-            PollResult::Ready(status) => status,
-            PollResult::Pending(reason) => return Ok(PollResult::Pending(reason)),
-        };
-        let node = cluster.nodes.get(index).and_then(|node| status::find_node(&status, node));
-        Ok(node.map_or_else(
-            || PollResult::Pending(format!("node-{} has not joined", index + 1)),
-            |_| PollResult::Ready(()),
-        ))
+    status::wait_until(cluster, STARTUP_TIMEOUT, |status, nodes| {
+        let node = nodes.get(index).and_then(|node| status::find_node(status, node));
+        node.is_none().then(|| format!("node-{} has not joined", index + 1))
     })
     .await?;
     std::fs::remove_file(&file).map_err(StepError::io(&file))
@@ -128,16 +122,19 @@ async fn join(cluster: &mut DevCluster, index: usize) -> Result<(), StepError> {
 
 /// Restarts the cluster of an earlier run, and joins any nodes that had not joined when that run stopped.
 async fn restart(cluster: &mut DevCluster) -> Result<(), StepError> {
-    let unjoined: Vec<_> = (0..cluster.nodes.len()).filter(|index| !has_joined(cluster, *index)).collect();
-    for index in (0..cluster.nodes.len()).filter(|index| !unjoined.contains(index)) {
+    let (joined, unjoined): (Vec<_>, Vec<_>) = (0..cluster.nodes.len()).partition(|index| has_joined(cluster, *index));
+    for &index in &joined {
         cluster.start_node(index, None)?;
     }
-    let joined = (0..cluster.nodes.len()).filter(|index| !unjoined.contains(index));
-    let endpoints = joined.filter_map(|index| cluster.nodes.get(index)).map(|node| node.api_address());
+    let endpoints = joined.into_iter().filter_map(|index| cluster.nodes.get(index)).map(|node| node.api_address());
     let endpoints = endpoints.collect::<Result<Vec<Address>, StepError>>()?;
     reconnect(cluster, &endpoints).await?;
     for index in unjoined {
-        wait_for_leader(cluster).await?;
+        // Only a leader can admit a node.
+        status::wait_until(cluster, STARTUP_TIMEOUT, |status, _| {
+            (status.leader == 0).then(|| "there is no leader".to_owned())
+        })
+        .await?;
         join(cluster, index).await?;
     }
     cluster.connect(cluster.endpoints()?).await
@@ -153,49 +150,8 @@ async fn reconnect(cluster: &mut DevCluster, endpoints: &[Address]) -> Result<()
     .await
 }
 
-/// Waits for a leader, which is needed to admit a node.
-async fn wait_for_leader(cluster: &mut DevCluster) -> Result<(), StepError> {
-    poll_until(STARTUP_TIMEOUT, async || {
-        cluster.check_running()?;
-        Ok(match status::fetch(cluster.client()?).await {
-            PollResult::Ready(status) if status.leader != 0 => PollResult::Ready(()),
-            PollResult::Ready(_) => PollResult::Pending("there is no leader".to_owned()),
-            PollResult::Pending(reason) => PollResult::Pending(reason),
-        })
-    })
-    .await
-}
-
 fn has_joined(cluster: &DevCluster, index: usize) -> bool {
     cluster.nodes.get(index).is_some_and(|node| cluster.layout.path(&node.name).join("node.json").exists())
-}
-
-/// Waits until every node is a healthy voter, and returns the leader's ID.
-async fn wait_until_ready(cluster: &mut DevCluster) -> Result<u64, StepError> {
-    poll_until(STARTUP_TIMEOUT, async || {
-        cluster.check_running()?;
-        let status = match status::fetch(cluster.client()?).await {
-            PollResult::Ready(status) => status,
-            PollResult::Pending(reason) => return Ok(PollResult::Pending(reason)),
-        };
-        let reason = status::not_ready_reason(&status, cluster.nodes.len());
-        Ok(reason.map_or(PollResult::Ready(status.leader), PollResult::Pending))
-    })
-    .await
-}
-
-/// Waits until every node can sign certificates.
-async fn wait_for_authorities(cluster: &mut DevCluster) -> Result<(), StepError> {
-    poll_until(STARTUP_TIMEOUT, async || {
-        cluster.check_running()?;
-        Ok(match status::fetch(cluster.client()?).await {
-            PollResult::Ready(status) => {
-                status::inactive_authority(&status).map_or(PollResult::Ready(()), PollResult::Pending)
-            }
-            PollResult::Pending(reason) => PollResult::Pending(reason),
-        })
-    })
-    .await
 }
 
 /// Starts the agent and waits until it is enrolled.
@@ -208,7 +164,7 @@ async fn enroll_agent(cluster: &mut DevCluster) -> Result<(), StepError> {
     let file = if is_enrolled {
         None
     } else {
-        wait_for_authorities(cluster).await?;
+        status::wait_until(cluster, STARTUP_TIMEOUT, |status, _| status::inactive_authority(status)).await?;
         Some(write_join_token(cluster, JoinTokenKind::Agent, AGENT).await?)
     };
     cluster.start_agent(file.clone())?;

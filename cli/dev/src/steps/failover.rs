@@ -9,7 +9,7 @@ use chancery_client::proto::kms::v1::{ListKeyVersionsRequest, UpdateKeyRequest};
 
 use super::super::dev_cluster::DevCluster;
 use super::super::report::StepOutcome;
-use super::super::sample::{matches_prefix, sample_binding};
+use super::super::sample::sample_binding;
 use super::super::status;
 use super::super::step_error::StepError;
 use super::super::wait::{PollResult, poll_until};
@@ -58,11 +58,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
 }
 
 async fn wait_for_status(cluster: &mut DevCluster) -> Result<ClusterStatus, StepError> {
-    poll_until(FAILOVER_TIMEOUT, async || {
-        cluster.check_running()?;
-        Ok(status::fetch(cluster.client()?).await)
-    })
-    .await
+    status::wait_until(cluster, FAILOVER_TIMEOUT, |_, _| None).await
 }
 
 async fn kill(cluster: &mut DevCluster, old_leader: usize) -> Result<(), StepError> {
@@ -108,15 +104,9 @@ async fn wait_for_write(cluster: &mut DevCluster) -> Result<(), StepError> {
 }
 
 async fn wait_for_new_leader(cluster: &mut DevCluster, old: u64) -> Result<ClusterStatus, StepError> {
-    poll_until(FAILOVER_TIMEOUT, async || {
-        cluster.check_running()?;
-        Ok(match status::fetch(cluster.client()?).await {
-            PollResult::Ready(status) if status.leader != 0 && status.leader != old => PollResult::Ready(status),
-            PollResult::Ready(status) => {
-                PollResult::Pending(format!("no new leader (status reports node-{})", status.leader))
-            }
-            PollResult::Pending(reason) => PollResult::Pending(reason),
-        })
+    status::wait_until(cluster, FAILOVER_TIMEOUT, |status, _| {
+        let leader = status.leader;
+        (leader == 0 || leader == old).then(|| format!("no new leader (status reports node-{leader})"))
     })
     .await
 }
@@ -133,25 +123,15 @@ async fn check_version_exists(cluster: &DevCluster, acknowledged: u32) -> Result
 /// Waits until the restarted node has applied every Raft log entry that was committed when this function was called.
 async fn wait_for_catch_up(cluster: &mut DevCluster, index: usize) -> Result<(), StepError> {
     let committed = wait_for_status(cluster).await?.commit_index;
-    poll_until(FAILOVER_TIMEOUT, async || {
-        cluster.check_running()?;
-        let status = match status::fetch(cluster.client()?).await {
-            PollResult::Ready(status) => status,
-            PollResult::Pending(reason) => return Ok(PollResult::Pending(reason)),
-        };
-        if let Some(reason) = status::not_ready_reason(&status, cluster.nodes.len()) {
-            return Ok(PollResult::Pending(reason));
-        }
-        let node = cluster.nodes.get(index).and_then(|node| status::find_node(&status, node));
+    status::wait_until(cluster, FAILOVER_TIMEOUT, |status, nodes| {
+        let node = nodes.get(index).and_then(|node| status::find_node(status, node));
         let applied = node.map_or(0, |node| node.applied_index);
-        let is_caught_up = applied >= committed;
-        Ok(if is_caught_up {
-            PollResult::Ready(())
-        } else {
-            PollResult::Pending(format!("the restarted node has applied {applied} of {committed} entries"))
-        })
+        let lag =
+            (applied < committed).then(|| format!("the restarted node has applied {applied} of {committed} entries"));
+        status::not_ready_reason(status, nodes.len()).or(lag)
     })
-    .await
+    .await?;
+    Ok(())
 }
 
 /// Waits until the restarted node decrypts the sample from its own state.
@@ -161,7 +141,7 @@ async fn wait_for_decrypt(cluster: &mut DevCluster, index: usize) -> Result<(), 
         let node = cluster.nodes.get(index).ok_or_else(|| StepError::new("the killed node is not in the node list"))?;
         let (keys, sample) = (KmsKeyProvider::decrypt_only(cluster.node_client(node)?), cluster.sample()?);
         Ok(match keys.decrypt(&sample.unary_ciphertext, &sample_binding()?).await {
-            Ok(decrypted) if matches_prefix(sample, decrypted.plaintext.expose()) => PollResult::Ready(()),
+            Ok(decrypted) if decrypted.plaintext.expose() == sample.prefix.as_slice() => PollResult::Ready(()),
             Ok(_) => return Err(StepError::new(format!("{} returned the wrong plaintext", node.name))),
             Err(error) => PollResult::Pending(format!("{}: {error}", node.name)),
         })

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::super::dev_cluster::{DevCluster, DevPrincipal};
-use super::super::sample::{Sample, matches_prefix, sample_binding};
+use super::super::sample::{Sample, sample_binding};
 use super::super::step_error::StepError;
 use super::PARENT;
 use super::register::spiffe_id;
@@ -95,7 +95,7 @@ impl Call {
         match self {
             Self::Decrypt(keys, sample) => {
                 let decrypted = keys.decrypt(&sample.unary_ciphertext, &sample_binding()?).await?;
-                StepError::ensure(matches_prefix(sample, decrypted.plaintext.expose()), || {
+                StepError::ensure(decrypted.plaintext.expose() == sample.prefix.as_slice(), || {
                     "decryption returned the wrong plaintext".to_owned()
                 })
             }

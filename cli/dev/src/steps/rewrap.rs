@@ -5,7 +5,7 @@ use chancery_client::proto::kms::v1::ReEncryptRequest;
 
 use super::super::dev_cluster::DevCluster;
 use super::super::report::StepOutcome;
-use super::super::sample::{matches_prefix, sample_binding};
+use super::super::sample::sample_binding;
 use super::super::step_error::StepError;
 use super::{KEY, PARENT};
 
@@ -27,7 +27,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     })?;
     let decrypted =
         KmsKeyProvider::decrypt_only(cluster.client()?.clone()).decrypt(&rewrapped.ciphertext, &binding).await?;
-    StepError::ensure(decrypted.version == to && matches_prefix(sample, decrypted.plaintext.expose()), || {
+    StepError::ensure(decrypted.version == to && decrypted.plaintext.expose() == sample.prefix.as_slice(), || {
         format!("the plaintext decrypted with v{} does not match {}", decrypted.version, sample.name)
     })?;
     let suffix = if sample.bytes > sample.prefix.len() as u64 { " (first 64 KiB)" } else { "" };

@@ -70,8 +70,7 @@ async fn mount_pki(cluster: &DevCluster) -> Result<(), StepError> {
 
 async fn create_mount(cluster: &DevCluster, mount: Mount) -> Result<(), StepError> {
     let request = CreateMountRequest { mount: Some(mount), ..Default::default() };
-    allow_existing(cluster.client()?.mounts().create(request).await)?;
-    Ok(())
+    allow_existing(cluster.client()?.mounts().create(request).await)
 }
 
 /// Posts `body` to a transit route of the key, and returns one field of the response's `data`.

@@ -144,13 +144,9 @@ impl CredentialsDir {
     /// Fails if the file is corrupt or accessible to other users.
     pub fn ssh_public_key(&self) -> Result<Option<[u8; POINT_BYTES]>, FileError> {
         let path = self.0.join(PUBLIC_KEY_FILE);
-        match private_file::read(&path) {
-            Ok(line) => ssh_agent::parse_public_key(&String::from_utf8_lossy(&line))
-                .map(Some)
-                .map_err(|reason| FileError::damaged(&path, reason)),
-            Err(error) if error.is_missing() => Ok(None),
-            Err(error) => Err(error),
-        }
+        let Some(line) = private_file::read_if_exists(&path)? else { return Ok(None) };
+        let point = ssh_agent::parse_public_key(&String::from_utf8_lossy(&line));
+        point.map(Some).map_err(|reason| FileError::damaged(&path, reason))
     }
 
     /// Records which key to look for in ssh-agent.
@@ -173,11 +169,7 @@ impl CredentialsDir {
     /// Fails if the file is corrupt or accessible to other users.
     pub fn read_login<T, E: Display>(&self, parse: fn(&[u8]) -> Result<T, E>) -> Result<Option<T>, FileError> {
         let path = self.0.join(LOGIN_FILE);
-        let token = match private_file::read(&path) {
-            Ok(token) => zeroize::Zeroizing::new(token),
-            Err(error) if error.is_missing() => return Ok(None),
-            Err(error) => return Err(error),
-        };
+        let Some(token) = private_file::read_if_exists(&path)?.map(zeroize::Zeroizing::new) else { return Ok(None) };
         parse(&token).map(Some).map_err(|error| FileError::damaged(&path, error))
     }
 
@@ -203,11 +195,7 @@ impl CredentialsDir {
     /// Fails if the file is corrupt or accessible to other users.
     pub fn profile(&self) -> Result<Option<Profile>, FileError> {
         let path = self.0.join(PROFILE_FILE);
-        let content = match private_file::read(&path) {
-            Ok(content) => content,
-            Err(error) if error.is_missing() => return Ok(None),
-            Err(error) => return Err(error),
-        };
+        let Some(content) = private_file::read_if_exists(&path)? else { return Ok(None) };
         let stored: StoredProfile =
             serde_json::from_slice(&content).map_err(|error| FileError::damaged(&path, error))?;
         let invalid_hex = |field: &str| FileError::damaged(&path, format!("`{field}` is not lowercase hexadecimal"));
@@ -302,11 +290,8 @@ impl CredentialsDir {
     /// Returns the hashes that were pinned earlier, in hexadecimal, oldest first.
     fn replaced_pins(&self) -> Result<Vec<String>, FileError> {
         let path = self.0.join(REPLACED_PINS_FILE);
-        match private_file::read(&path) {
-            Ok(content) => serde_json::from_slice(&content).map_err(|error| FileError::damaged(&path, error)),
-            Err(error) if error.is_missing() => Ok(Vec::new()),
-            Err(error) => Err(error),
-        }
+        let Some(content) = private_file::read_if_exists(&path)? else { return Ok(Vec::new()) };
+        serde_json::from_slice(&content).map_err(|error| FileError::damaged(&path, error))
     }
 
     fn add_replaced_pin(&self, key: SpkiHash) -> Result<(), FileError> {

@@ -3,7 +3,6 @@
 //! tonic's TLS settings do not accept a custom verifier, so channels use a custom connector. Their URIs always have the
 //! `http` scheme, even when the connection uses TLS.
 
-use std::future::Future;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

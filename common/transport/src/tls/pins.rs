@@ -27,10 +27,4 @@ impl PinSet {
     pub fn contains(&self, key: &SpkiHash) -> bool {
         self.0.read().contains(key)
     }
-
-    /// Returns a copy of the currently pinned keys.
-    #[must_use]
-    pub fn snapshot(&self) -> BTreeSet<SpkiHash> {
-        self.0.read().clone()
-    }
 }

@@ -54,11 +54,7 @@ impl TrustCache {
     /// Fails if the file is corrupt, is accessible to other users, or belongs to another cluster. Such a file is not
     /// discarded automatically, because that would lose rollback protection.
     pub fn load(&self, pinned: SpkiHash) -> Result<Option<TrustDocument>, TrustError> {
-        let content = match private_file::read(&self.0) {
-            Ok(content) => content,
-            Err(error) if error.is_missing() => return Ok(None),
-            Err(error) => return Err(error.into()),
-        };
+        let Some(content) = private_file::read_if_exists(&self.0)? else { return Ok(None) };
         let wire = self.parse(&content)?;
         TrustDocument::verify(wire, pinned).map(Some)
     }

@@ -169,12 +169,9 @@ impl<R: Read> DecryptingReader<R> {
 impl<R: Read> Read for DecryptingReader<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         loop {
-            let available = self.plaintext.get(self.position..).unwrap_or_default();
+            let mut available = self.plaintext.get(self.position..).unwrap_or_default();
             if !available.is_empty() || out.is_empty() {
-                let count = available.len().min(out.len());
-                let (chunk, destination) =
-                    (available.get(..count).unwrap_or_default(), out.get_mut(..count).unwrap_or_default());
-                destination.copy_from_slice(chunk);
+                let count = available.read(out)?;
                 self.position += count;
                 return Ok(count);
             }

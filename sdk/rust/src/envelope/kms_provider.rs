@@ -55,13 +55,6 @@ impl KmsKeyProvider {
             None => Ok(SecretBytes::from_vec(plaintext)),
         }
     }
-
-    /// Returns the key name after checking that the key is in the same namespace as `associated_data`. The node binds
-    /// the data key to the key's namespace, so a mismatch would produce a file that can never be decrypted.
-    fn checked_key_name(&self, associated_data: &AssociatedData) -> Result<String, Refusal> {
-        check_namespace(&self.key, associated_data)?;
-        Ok(self.key.clone())
-    }
 }
 
 impl KeyProvider for KmsKeyProvider {
@@ -70,8 +63,9 @@ impl KeyProvider for KmsKeyProvider {
         plaintext: &[u8],
         associated_data: &AssociatedData,
     ) -> Result<(Vec<u8>, u32), EnvelopeError> {
+        check_namespace(&self.key, associated_data)?;
         let request = EncryptRequest {
-            name: self.checked_key_name(associated_data)?,
+            name: self.key.clone(),
             plaintext: plaintext.to_vec(),
             context: context_map(associated_data),
             additional_authenticated_data: associated_data.aad.clone(),
@@ -83,8 +77,9 @@ impl KeyProvider for KmsKeyProvider {
     }
 
     async fn generate_data_key(&self, associated_data: &AssociatedData) -> Result<DataKey, EnvelopeError> {
+        check_namespace(&self.key, associated_data)?;
         let request = GenerateDataKeyRequest {
-            name: self.checked_key_name(associated_data)?,
+            name: self.key.clone(),
             context: context_map(associated_data),
             additional_authenticated_data: associated_data.aad.clone(),
             length_bytes: u32::try_from(DATA_KEY_BYTES).unwrap_or_default(),
@@ -118,6 +113,8 @@ impl KeyProvider for KmsKeyProvider {
     }
 }
 
+/// Checks that the key is in the same namespace as `associated_data`. The node binds the data key to the key's
+/// namespace, so a mismatch would produce a file that can never be decrypted.
 fn check_namespace(key: &str, associated_data: &AssociatedData) -> Result<(), Refusal> {
     let namespace = key.strip_prefix("namespaces/").and_then(|rest| rest.split('/').next());
     match namespace {

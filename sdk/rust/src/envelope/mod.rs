@@ -26,7 +26,6 @@ mod kms_provider;
 mod rewrap;
 mod value;
 
-use std::future::Future;
 use std::sync::Arc;
 
 use crypto::{Secret, SecretBytes};

@@ -52,8 +52,9 @@ pub async fn rewrap_value(
         CiphertextKind::Unary => return Err(invalid_ciphertext()), // Too long for a unary ciphertext.
         CiphertextKind::EnvelopeFile(_) => {
             let old = ciphertext.get_mut(..ENVELOPE_HEADER_BYTES).ok_or_else(invalid_ciphertext)?;
-            let rewrapped = call.envelope_header(&EnvelopeHeader::parse(old)?).await?;
-            (old, rewrapped)
+            let header = EnvelopeHeader::parse(old)?;
+            let (wrapped, summary) = call.re_encrypt(header.wrapped_data_key()).await?;
+            (old, (header.rewrap(&wrapped)?.to_bytes(), summary))
         }
         CiphertextKind::Stream => {
             let message = "this ciphertext was produced by EncryptStream and has no data key to rewrap: decrypt it with \
@@ -125,10 +126,5 @@ impl Rewrap<'_> {
             version: response.version,
         };
         Ok((response.ciphertext, summary))
-    }
-
-    async fn envelope_header(&self, header: &EnvelopeHeader) -> Result<(Vec<u8>, RewrapSummary), EnvelopeError> {
-        let (wrapped, summary) = self.re_encrypt(header.wrapped_data_key()).await?;
-        Ok((header.rewrap(&wrapped)?.to_bytes(), summary))
     }
 }

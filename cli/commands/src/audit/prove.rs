@@ -11,7 +11,7 @@ use cli_common::context::all_nodes::Nodes;
 use cli_common::failure::is_request_error;
 use cli_common::output::Show as _;
 use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
+use serde_json::json;
 
 use super::RecordView;
 use crate::shared::signed_notes::{Heads, open_checkpoint, open_manifest, read_note, skip_gaps};
@@ -48,26 +48,6 @@ impl RecordId {
     }
 }
 
-#[derive(Serialize)]
-struct InclusionView {
-    record: RecordView,
-    /// The hashed form of the record: one line of JSON.
-    leaf: String,
-    index: u64,
-    /// The Merkle path in base64, from the leaf's sibling up to the root.
-    hashes: Vec<String>,
-    /// The signed checkpoint.
-    checkpoint: String,
-}
-
-#[derive(Serialize)]
-struct ConsistencyView {
-    old_checkpoint: String,
-    checkpoint: String,
-    /// The proof in base64 (RFC 9162 §2.1.4).
-    hashes: Vec<String>,
-}
-
 /// Runs `audit prove`.
 pub(super) async fn run(args: ProveArgs, client: &Client, context: &Context) -> Result<(), Failure> {
     match (args.record, args.checkpoint) {
@@ -99,10 +79,12 @@ async fn prove_inclusion(record_id: RecordId, client: &Client, context: &Context
         return Err(Failure::new(Exit::Unverified, message).hint("chancery audit verify"));
     }
     let leaf = String::from_utf8_lossy(&record.leaf).into_owned();
-    let view = InclusionView { record: RecordView::from(record), leaf, index, hashes: to_base64(&hashes), checkpoint };
+    let (record, hashes) = (RecordView::from(record), to_base64(&hashes));
+    // `leaf` is the hashed form of the record. `hashes` is the Merkle path, from the leaf's sibling up to the root.
+    let view = json!({ "record": record, "leaf": leaf, "index": index, "hashes": hashes, "checkpoint": checkpoint });
     let text = format!(
         "{}\nverified as record {index} of the first {} in log `{log}`; committed root: {}",
-        view.record.text(),
+        record.text(),
         head.size,
         head.root.to_base64()
     );
@@ -143,7 +125,9 @@ async fn prove_consistency(path: &Path, client: &Client, context: &Context) -> R
         return Err(Failure::new(Exit::Unverified, message).hint("chancery audit verify"));
     }
     let text = format!("verified that the {new_size} records of log `{log}` begin with the {old_size} in `{file}`");
-    context.print_as(&ConsistencyView { old_checkpoint, checkpoint, hashes: to_base64(&hashes) }, &text)
+    // `hashes` is the proof of RFC 9162 §2.1.4.
+    let view = json!({ "old_checkpoint": old_checkpoint, "checkpoint": checkpoint, "hashes": to_base64(&hashes) });
+    context.print_as(&view, &text)
 }
 
 /// Makes a call, and repeats it on the other nodes if the first one cannot answer, as when it lacks the records.

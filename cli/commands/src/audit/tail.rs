@@ -1,6 +1,6 @@
 //! `chancery audit tail`: prints the records of all logs, and resumes on another node if the stream breaks.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use chancery_client::proto::audit::v1::{TailRequest, TailResponse};
@@ -117,8 +117,7 @@ impl Position {
         if let Some(path) = &file {
             private_file::check_replaceable(path)?;
             // Fail before printing records whose position could not be saved.
-            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)
+            rustix::fs::access(private_file::parent_dir(path), rustix::fs::Access::WRITE_OK)
                 .map_err(|errno| Failure::from_file_error("write", path, &std::io::Error::from(errno)))?;
             match private_file::read(path) {
                 Ok(bytes) => cursor.push_str(String::from_utf8_lossy(&bytes).trim()),

@@ -323,9 +323,8 @@ async fn list(args: &FilterArgs, pki: &Pki, context: &Context) -> Result<(), Fai
 
 async fn describe(name: String, pki: &Pki, context: &Context) -> Result<(), Failure> {
     let issuer = pki.get_issuer(GetCertificateIssuerRequest { name }).await?;
-    let warning = warning(&issuer);
     context.print_message(&issuer, issuer_text)?;
-    warning.iter().for_each(|warning| note(warning));
+    warning(&issuer).iter().for_each(|warning| note(warning));
     Ok(())
 }
 

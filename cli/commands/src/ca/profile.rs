@@ -15,40 +15,6 @@ use types::{CertificateProfileName, Millis, Reason};
 
 use super::views::{PROFILE_COLUMNS, profile_text};
 
-/// The options of `ca profile update`, of which it needs at least one.
-const UPDATE_FLAGS: [&str; 30] = [
-    "issuer",
-    "dns-suffix",
-    "allow-wildcards",
-    "ip-range",
-    "usage",
-    "key-type",
-    "ttl",
-    "max-ttl",
-    "acme",
-    "subject",
-    "dns-pattern",
-    "common-name",
-    "uri",
-    "email",
-    "short-name",
-    "caller",
-    "key-usage",
-    "usage-oid",
-    "backdate",
-    "min-key-bits",
-    "skip-inventory",
-    "subordinate-ca",
-    "path-length",
-    "for-issuer",
-    "allow-any-common-name",
-    "keep-inventory",
-    "remove-dns-suffix",
-    "remove-ip-range",
-    "no-wildcards",
-    "no-acme",
-];
-
 /// The options of `ca profile create` that allow names, of which it needs at least one.
 const NAME_ARG_IDS: [&str; 6] = ["dns_suffix", "ip_range", "common_name", "uri", "email", "short_name"];
 
@@ -83,7 +49,7 @@ pub(crate) enum ProfileCommand {
 }
 
 /// Options of both `ca profile create` and `ca profile update`.
-#[derive(Args, Debug, Default)]
+#[derive(Args, Debug, Default, PartialEq)]
 pub(crate) struct SettingsArgs {
     /// Allow this DNS name and its subdomains, within the namespace's suffixes; may be repeated
     #[arg(long, value_name = "SUFFIX", value_parser = parse_dns_name)]
@@ -162,7 +128,7 @@ pub(crate) struct SettingsArgs {
 }
 
 /// Arguments of `ca profile update`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default, PartialEq)]
 pub(crate) struct UpdateArgs {
     /// Profile name
     name: String,
@@ -227,7 +193,8 @@ pub(super) async fn run(command: ProfileCommand, context: &Context) -> Result<()
             set("created", settings.apply(PkiProfile { name, issuer, ..PkiProfile::default() }), &pki, context).await
         }
         ProfileCommand::Update(args) => {
-            if !UPDATE_FLAGS.iter().any(|flag| context.is_explicit(flag)) {
+            let name_only = UpdateArgs { name: args.name.clone(), ..UpdateArgs::default() };
+            if args == name_only {
                 return Err(Failure::nothing_to_update("ca profile update"));
             }
             let current = get(&args.name, &pki, context).await?;

@@ -7,12 +7,11 @@ use clap::{Args, Subcommand};
 use cli_common::input::values::{key_display_name, short_name};
 use cli_common::{Context, Exit, Failure};
 use serde_json::json;
-use tokio::io::AsyncReadExt as _;
 use transport::private_file;
 use types::limits;
 
 use super::sign::{HashArgs, Tag, print_tag};
-use crate::shared::data_io::{open_file, read_failure};
+use crate::shared::data_io::IoArgs;
 use crate::shared::keys::add_key_hints;
 
 /// Subcommands of `mac`.
@@ -109,12 +108,7 @@ async fn verify(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
 /// Reads the message, and rejects it locally if it is too large for a single request.
 async fn read_message(path: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
     let max_bytes = limits::UNARY_PLAINTEXT_BYTES_MAX;
-    let mut message = Vec::new();
-    let read_result = match path {
-        Some(path) => open_file(path).await?.0.take(max_bytes as u64 + 1).read_to_end(&mut message).await,
-        None => tokio::io::stdin().take(max_bytes as u64 + 1).read_to_end(&mut message).await,
-    };
-    read_result.map_err(|error| read_failure(path.map(PathBuf::as_path), &error))?;
+    let message = IoArgs { input: path.cloned(), output: None }.read_up_to(max_bytes + 1).await?;
     if message.len() > max_bytes {
         let text = format!("the message is longer than {max_bytes} bytes: compute the MAC of its digest instead");
         return Err(Failure::new(Exit::Invalid, text));

@@ -1,10 +1,9 @@
 //! Text output of a registration entry.
 
 use chancery_client::proto::ca::v1 as ca;
-use cli_common::input::mesh_setting::MeshSetting;
 use cli_common::input::values::short_name;
 use cli_common::output::Columns;
-use cli_common::output::fields::{format_fields, or_dash, table_duration, table_time};
+use cli_common::output::fields::{enum_name, format_fields, or_dash, table_duration, table_time};
 
 pub(super) const ENTRY_COLUMNS: Columns<ca::Entry> = &[
     ("ENTRY", |entry| short_name(&entry.name).to_owned()),
@@ -17,6 +16,10 @@ pub(super) const ENTRY_COLUMNS: Columns<ca::Entry> = &[
 
 pub(super) fn entry_text(entry: &ca::Entry) -> String {
     let labels: Vec<_> = entry.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let mesh = match entry.mesh() {
+        ca::MeshMode::Unspecified => "off".to_owned(),
+        mode => enum_name(mode.as_str_name(), "MESH_MODE_"),
+    };
     format_fields(&[
         ("name", entry.name.clone()),
         ("spiffe id", entry.spiffe_id.clone()),
@@ -29,7 +32,7 @@ pub(super) fn entry_text(entry: &ca::Entry) -> String {
         ("state", state(entry)),
         ("labels", or_dash(&labels.join(", "))),
         ("federates with", or_dash(&entry.federates_with.join(" "))),
-        ("mesh", MeshSetting::from_wire(entry.mesh()).as_str().to_owned()),
+        ("mesh", mesh),
         ("created", table_time(entry.create_time.as_ref())),
         ("expires", table_time(entry.expire_time.as_ref())),
         ("etag", entry.etag.clone()),

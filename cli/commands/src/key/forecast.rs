@@ -29,7 +29,7 @@ pub(super) async fn run(args: ForecastArgs, context: &Context) -> Result<(), Fai
             let request = GetKeyRequest { name: context.key_or_alias_name(key)? };
             vec![context.client().await?.keys().get(request).await?]
         }
-        None => fetch_keys(&(&args.filtered).into(), context).await?,
+        None => fetch_keys(&args.filtered.filter, context).await?,
     };
     let cutoff = match args.within {
         Some(within) => within.end(cluster_time::fetch(&context.client().await?).await?),

@@ -2,6 +2,7 @@
 
 use chancery_client::proto::kms::v1::{MaskingSettings, MaskingTemplate};
 use clap::{Args, ValueEnum};
+use cli_common::output::fields::enum_name;
 
 /// Masking settings. The cluster checks them against the algorithm and applies the defaults.
 #[derive(Args, Clone, PartialEq, Eq, Debug, Default)]
@@ -56,35 +57,23 @@ impl MaskingSettingsArgs {
             reveal_last: self.reveal_last,
         })
     }
-
-    /// Returns the rows that `key describe` shows.
-    pub(crate) fn fields(&self) -> Vec<(&'static str, String)> {
-        let template = self.template.and_then(|template| template.to_possible_value());
-        let partial_view = match (self.reveal_first.unwrap_or(0), self.reveal_last.unwrap_or(0)) {
-            (0, 0) => "no characters".to_owned(),
-            (first, last) => format!("first {first} and last {last} characters"),
-        };
-        let rows = [
-            ("template", template.map(|value| value.get_name().to_owned())),
-            ("alphabet", self.alphabet.as_ref().map(|text| format!("`{text}`"))),
-            ("separators", self.separators.as_ref().map(|text| format!("`{text}`"))),
-            ("partial view", Some(partial_view)),
-        ];
-        rows.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
-    }
 }
 
-impl From<&MaskingSettings> for MaskingSettingsArgs {
-    fn from(wire: &MaskingSettings) -> Self {
-        let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-        Self {
-            template: Template::value_variants().iter().copied().find(|template| template.to_wire() == wire.template()),
-            alphabet: non_empty(&wire.alphabet),
-            separators: non_empty(&wire.separators),
-            reveal_first: Some(wire.reveal_first),
-            reveal_last: wire.reveal_last,
-        }
-    }
+/// Returns the rows that `key describe` shows.
+pub(super) fn masking_fields(settings: &MaskingSettings) -> Vec<(&'static str, String)> {
+    let template = Some(settings.template()).filter(|template| *template != MaskingTemplate::Unspecified);
+    let quoted = |text: &str| (!text.is_empty()).then(|| format!("`{text}`"));
+    let partial_view = match (settings.reveal_first, settings.reveal_last.unwrap_or(0)) {
+        (0, 0) => "no characters".to_owned(),
+        (first, last) => format!("first {first} and last {last} characters"),
+    };
+    let rows = [
+        ("template", template.map(|template| enum_name(template.as_str_name(), "MASKING_TEMPLATE_"))),
+        ("alphabet", quoted(&settings.alphabet)),
+        ("separators", quoted(&settings.separators)),
+        ("partial view", Some(partial_view)),
+    ];
+    rows.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
 impl Template {

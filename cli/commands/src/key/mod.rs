@@ -35,7 +35,7 @@ use self::masking_settings::MaskingSettingsArgs;
 use self::rewrap_status::RewrapStatusArgs;
 use self::views::{VersionView, next_rotation_suffix};
 use crate::shared::budget::{self, BudgetArg};
-use crate::shared::destruction_receipt::receipt_text;
+use crate::shared::destruction_receipt::receipt_lines;
 use crate::shared::encryption_context::parse_key_value;
 
 /// Subcommands of `key`.
@@ -373,16 +373,16 @@ impl CreateArgs {
 }
 
 async fn list(args: &FilterArgs, context: &Context) -> Result<(), Failure> {
-    let keys = fetch_keys(args, context).await?;
+    let keys = fetch_keys(&args.filter, context).await?;
     let is_kmip = !keys.is_empty() && keys.iter().all(|key| key.kmip.is_some());
     context.print_messages(keys, if is_kmip { views::KMIP_COLUMNS } else { views::KEY_COLUMNS })
 }
 
-pub(crate) async fn fetch_keys(args: &FilterArgs, context: &Context) -> Result<Vec<Key>, Failure> {
+pub(crate) async fn fetch_keys(filter: &str, context: &Context) -> Result<Vec<Key>, Failure> {
     let keys = context.client().await?.keys();
-    let request = ListKeysRequest { parent: context.parent(), filter: args.filter.clone(), ..Default::default() };
+    let request = ListKeysRequest { parent: context.parent(), filter: filter.to_owned(), ..Default::default() };
     let keys = fetch_all(request, &keys).await?;
-    if keys.is_empty() && args.filter.is_empty() {
+    if keys.is_empty() && filter.is_empty() {
         context.warn_if_namespace_missing().await?;
     }
     Ok(keys)
@@ -550,11 +550,7 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
             target.to_arguments(),
             context.namespace_flag(),
         ),
-        None => {
-            let receipt =
-                key.receipts.first().map(|receipt| format!("\n{}", receipt_text(receipt))).unwrap_or_default();
-            format!("{}{version} destroyed{receipt}", short_name(&key.name))
-        }
+        None => format!("{}{version} destroyed{}", short_name(&key.name), receipt_lines(key.receipts.first())),
     };
     context.print_message_as(&key, &summary)
 }

@@ -7,7 +7,7 @@ use chancery_client::proto::kms::v1::{
 };
 use chancery_client::{Client, Error};
 use clap::Args;
-use cli_common::input::pagination::{FilterArgs, KeyFilterArgs, fetch_all};
+use cli_common::input::pagination::{KeyFilterArgs, fetch_all};
 use cli_common::input::times::{TimeArg, parse_past_time};
 use cli_common::input::values::{format_minute, from_wire_time, parse_duration, short_name};
 use cli_common::output::fields::or_dash;
@@ -71,8 +71,8 @@ pub(crate) async fn run(args: RewrapStatusArgs, context: &Context) -> Result<(),
     let used_since = cluster_time::resolve_field(&client, args.used_since).await?.as_ref().map(from_wire_time);
     let (selected, old_only) = match &args.key {
         Some(key) => (vec![keys.get(GetKeyRequest { name: context.key_name(key)? }).await?], false),
-        None if args.all_namespaces => (fetch_cluster_keys(&client, (&args.filtered).into()).await?, true),
-        None => (fetch_keys(&(&args.filtered).into(), context).await?, true),
+        None if args.all_namespaces => (fetch_cluster_keys(&client, &args.filtered.filter).await?, true),
+        None => (fetch_keys(&args.filtered.filter, context).await?, true),
     };
     // Skip keys that were never rotated: they have no old versions.
     let selected = selected.into_iter().filter(|key| !old_only || key.primary_version > 1);
@@ -85,11 +85,11 @@ pub(crate) async fn run(args: RewrapStatusArgs, context: &Context) -> Result<(),
     context.print_list(rows.collect(), USAGE_COLUMNS)
 }
 
-async fn fetch_cluster_keys(client: &Client, FilterArgs { filter }: FilterArgs) -> Result<Vec<Key>, Error> {
+async fn fetch_cluster_keys(client: &Client, filter: &str) -> Result<Vec<Key>, Error> {
     let mut keys = Vec::new();
     let request = ListNamespacesRequest { filter: "key_count > 0".to_owned(), ..Default::default() };
     for namespace in fetch_all(request, &client.namespaces()).await? {
-        let request = ListKeysRequest { parent: namespace.name, filter: filter.clone(), ..Default::default() };
+        let request = ListKeysRequest { parent: namespace.name, filter: filter.to_owned(), ..Default::default() };
         keys.extend(fetch_all(request, &client.keys()).await?);
     }
     Ok(keys)

@@ -8,9 +8,9 @@ use cli_common::output::{Columns, api_json};
 use serde::Serialize;
 use types::Time;
 
-use super::masking_settings::MaskingSettingsArgs;
+use super::masking_settings::masking_fields;
 use crate::shared::budget::BudgetArg;
-use crate::shared::destruction_receipt::receipt_text;
+use crate::shared::destruction_receipt::receipt_lines;
 
 pub(super) const KEY_COLUMNS: Columns<kms::Key> = &[
     ("KEY", |key| match key.kmip.iter().flat_map(|object| &object.names).next().unwrap_or(&key.vault_name).as_str() {
@@ -45,7 +45,7 @@ pub(super) fn key_text(key: &kms::Key) -> String {
         ("algorithm", algorithm_name(key.algorithm()).replace('_', "-")),
         ("purpose", purpose_description(key.purpose()).to_owned()),
     ];
-    fields.extend(key.masking.iter().flat_map(|masking| MaskingSettingsArgs::from(masking).fields()));
+    fields.extend(key.masking.iter().flat_map(masking_fields));
     let optional = [("description", key.description.clone()), ("aws arn", key.aws_arn.clone())];
     fields.extend(optional.into_iter().filter(|(_, value)| !value.is_empty()));
     fields.extend(vault_fields(key));
@@ -77,7 +77,7 @@ pub(super) fn key_text(key: &kms::Key) -> String {
         ("key id", key.key_id.clone()),
         ("etag", key.etag.clone()),
     ]);
-    std::iter::once(format_fields(&fields)).chain(key.receipts.iter().map(receipt_text)).collect::<Vec<_>>().join("\n")
+    format!("{}{}", format_fields(&fields), receipt_lines(&key.receipts))
 }
 
 /// Returns those of the settings for the Vault-compatible API that the key has.

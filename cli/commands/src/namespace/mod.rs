@@ -18,7 +18,7 @@ use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::{Cause, Limit, Millis, NamespaceName, Profile, Reason};
 
 use self::views::destruction_status;
-use crate::shared::destruction_receipt::receipt_text;
+use crate::shared::destruction_receipt::receipt_lines;
 
 /// Subcommands of `namespace`.
 #[derive(Subcommand, Debug)]
@@ -404,11 +404,7 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
             counted(response.key_count, "key"),
             destruction_status(&response)
         ),
-        None => {
-            let receipt =
-                response.receipt.as_ref().map(|receipt| format!("\n{}", receipt_text(receipt))).unwrap_or_default();
-            format!("namespaces/{name} {}{receipt}", destruction_status(&response))
-        }
+        None => format!("namespaces/{name} {}{}", destruction_status(&response), receipt_lines(&response.receipt)),
     };
     context.print_message_as(&response, &summary)
 }

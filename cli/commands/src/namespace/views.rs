@@ -5,7 +5,7 @@ use cli_common::input::values::{format_minute, format_size, from_wire_time, shor
 use cli_common::output::Columns;
 use cli_common::output::fields::{format_fields, full_time, or_dash, table_duration, table_time};
 
-use crate::shared::destruction_receipt::receipt_text;
+use crate::shared::destruction_receipt::receipt_lines;
 
 pub(super) const NAMESPACE_COLUMNS: Columns<cluster::Namespace> = &[
     ("NAMESPACE", |namespace| short_name(&namespace.name).to_owned()),
@@ -49,8 +49,7 @@ pub(super) fn namespace_text(namespace: &cluster::Namespace) -> String {
         ("restore quarantine", quarantine),
         ("etag", namespace.etag.clone()),
     ]);
-    let receipt = namespace.receipt.as_ref().map(|receipt| format!("\n{}", receipt_text(receipt)));
-    format!("{text}{}", receipt.unwrap_or_default())
+    format!("{text}{}", receipt_lines(&namespace.receipt))
 }
 
 fn state(namespace: &cluster::Namespace) -> String {

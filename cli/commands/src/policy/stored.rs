@@ -87,7 +87,8 @@ pub(super) async fn describe(args: DescribeArgs, context: &Context) -> Result<()
                 .hint("remove `--namespace` or `--cluster-wide`, or use a short name"));
         }
         Some(parent) => (parent, name.to_owned()),
-        None => (selected.clone(), format!("{}{name}", name_prefix(&selected))),
+        None if selected == Scope::Cluster => (selected, format!("policies/{name}")),
+        None => (selected, format!("{}/policies/{name}", context.parent())),
     };
     let stored = fetch(&context.client().await?, &parent).await?;
     let found = stored.policies.into_iter().find(|stored| stored.name == full_name);
@@ -136,11 +137,6 @@ pub(super) fn statements(stored: &Policy) -> Vec<Statement> {
 /// Returns the parent in the full name of a policy or in a statement's ID. A short name or a role has none.
 pub(super) fn parent_of(name: &str) -> Option<Scope> {
     if name.starts_with("policies/") { Some(Scope::Cluster) } else { namespace_of(name).map(Scope::Namespace) }
-}
-
-/// Returns what precedes the short name in the full name of a policy of `parent`.
-pub(super) fn name_prefix(parent: &Scope) -> String {
-    parent.namespace().map_or_else(|| "policies/".to_owned(), |namespace| format!("namespaces/{namespace}/policies/"))
 }
 
 /// Returns the flag that selects the cluster, or the namespace that contains `scope`.

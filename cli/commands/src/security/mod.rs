@@ -29,8 +29,13 @@ use crate::shared::budget;
 /// Subcommands of `security`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum SecurityCommand {
-    #[command(flatten)]
-    Overview(status::OverviewCommand),
+    /// Show the seven security metrics with their targets, and the health of the detector
+    Status,
+    /// Show which identities called which services and used which keys in the last 24 hours
+    ///
+    /// Edges with denials come first, then the busiest. With --namespace, only calls to that namespace's services and
+    /// keys are shown.
+    Graph(status::GraphArgs),
     /// List, describe and resolve what the detectors found
     #[command(subcommand)]
     Finding(finding::FindingCommand),
@@ -69,7 +74,7 @@ pub(crate) enum SecurityCommand {
 }
 
 /// Arguments of `security settings`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default, PartialEq)]
 pub(crate) struct SettingsArgs {
     /// How long to observe a new identity before reporting deviations from its baseline, from 1m to 30d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -89,7 +94,8 @@ pub(crate) struct SettingsArgs {
 /// Runs a `security` subcommand.
 pub(crate) async fn run(command: SecurityCommand, context: &Context) -> Result<(), Failure> {
     match command {
-        SecurityCommand::Overview(command) => status::run(command, context).await,
+        SecurityCommand::Status => status::run(context).await,
+        SecurityCommand::Graph(args) => status::graph(args, context).await,
         SecurityCommand::Identity(command) => identity::run(command, context).await,
         SecurityCommand::Risk(command) => risk::run(command, context).await,
         SecurityCommand::Response(command) => response::run(command, context).await,
@@ -110,24 +116,18 @@ pub(crate) async fn run(command: SecurityCommand, context: &Context) -> Result<(
 
 async fn settings(args: SettingsArgs, context: &Context) -> Result<(), Failure> {
     let security = context.client().await?.security();
-    let settings = match args {
-        SettingsArgs {
-            learning_period: None,
-            max_contained: None,
-            response_duration: None,
-            deferred_audit_sync: None,
-        } => security.settings(GetSecuritySettingsRequest {}).await?,
-        SettingsArgs { learning_period, max_contained, response_duration, deferred_audit_sync } => {
-            let request = UpdateSecuritySettingsRequest {
-                learning_period: learning_period.map(to_wire_duration),
-                max_contained,
-                response_duration: response_duration.map(to_wire_duration),
-                deferred_audit_sync,
-                validate_only: context.dry_run(),
-                ..Default::default()
-            };
-            security.update_settings(request).await?
-        }
+    let settings = if args == SettingsArgs::default() {
+        security.settings(GetSecuritySettingsRequest {}).await?
+    } else {
+        let request = UpdateSecuritySettingsRequest {
+            learning_period: args.learning_period.map(to_wire_duration),
+            max_contained: args.max_contained,
+            response_duration: args.response_duration.map(to_wire_duration),
+            deferred_audit_sync: args.deferred_audit_sync,
+            validate_only: context.dry_run(),
+            ..Default::default()
+        };
+        security.update_settings(request).await?
     };
     let text = format_fields(&[
         ("learning period", table_duration(settings.learning_period.as_ref())),

@@ -1,25 +1,13 @@
 //! `chancery security status` and `security graph`: show the seven security metrics and the service graph.
 
 use chancery_client::proto::security::v1 as wire;
-use clap::{Args, Subcommand};
+use clap::Args;
 use cli_common::output::fields::{format_fields, or_dash, table_duration, table_time};
 use cli_common::output::{Columns, Table, counted, note, printable};
 use cli_common::{Context, Failure};
 
 /// Shown in place of a metric that cannot be computed yet.
 const NO_DATA: &str = "no data";
-
-/// Subcommands of `security` that give an overview.
-#[derive(Subcommand, Debug)]
-pub(crate) enum OverviewCommand {
-    /// Show the seven security metrics with their targets, and the health of the detector
-    Status,
-    /// Show which identities called which services and used which keys in the last 24 hours
-    ///
-    /// Edges with denials come first, then the busiest. With --namespace, only calls to that namespace's services and
-    /// keys are shown.
-    Graph(GraphArgs),
-}
 
 /// Arguments of `security graph`.
 #[derive(Args, Debug)]
@@ -29,25 +17,22 @@ pub(crate) struct GraphArgs {
     limit: i32,
 }
 
-/// Runs `security status` or `security graph`.
-pub(crate) async fn run(command: OverviewCommand, context: &Context) -> Result<(), Failure> {
-    let client = context.client().await?;
-    match command {
-        OverviewCommand::Status => {
-            let status = client.security().status(wire::GetSecurityStatusRequest::default()).await?;
-            context.print_message(&status, status_text)
-        }
-        OverviewCommand::Graph(GraphArgs { limit }) => {
-            let parent = context.explicit_parent();
-            let request = wire::GetServiceGraphRequest { parent, max_edges: limit, ..Default::default() };
-            let graph = client.security().service_graph(request).await?;
-            let shown = graph.edges.len() as u64;
-            if graph.total_edge_count > shown {
-                note(&format!("showing {shown} of {} edges: use --limit or --namespace", graph.total_edge_count));
-            }
-            context.print_messages(graph.edges, EDGE_COLUMNS)
-        }
+/// Runs `security status`.
+pub(super) async fn run(context: &Context) -> Result<(), Failure> {
+    let status = context.client().await?.security().status(wire::GetSecurityStatusRequest::default()).await?;
+    context.print_message(&status, status_text)
+}
+
+/// Runs `security graph`.
+pub(super) async fn graph(GraphArgs { limit }: GraphArgs, context: &Context) -> Result<(), Failure> {
+    let parent = context.explicit_parent();
+    let request = wire::GetServiceGraphRequest { parent, max_edges: limit, ..Default::default() };
+    let graph = context.client().await?.security().service_graph(request).await?;
+    let shown = graph.edges.len() as u64;
+    if graph.total_edge_count > shown {
+        note(&format!("showing {shown} of {} edges: use --limit or --namespace", graph.total_edge_count));
     }
+    context.print_messages(graph.edges, EDGE_COLUMNS)
 }
 
 const EDGE_COLUMNS: Columns<wire::ServiceEdge> = &[

@@ -5,11 +5,11 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use cli_common::output::fields::or_dash;
 use cli_common::output::{Table, printable};
 use cli_common::{Context, Exit, Failure};
 use detect::rules::RuleInfo;
-use serde::Serialize;
-use types::detection::{ResponseStep, Severity};
+use serde_json::json;
 use types::limits::{NAME_BYTES_MAX, RULE_BYTES_MAX};
 use types::{NameError, RuleName};
 
@@ -21,23 +21,15 @@ pub(crate) struct ValidateArgs {
     paths: Vec<PathBuf>,
 }
 
-#[derive(Serialize)]
-struct RuleView {
-    name: String,
-    title: String,
-    severity: Severity,
-    technique: String,
-    steps: BTreeSet<ResponseStep>,
-}
-
 pub(super) fn run(args: &ValidateArgs, context: &Context) -> Result<(), Failure> {
     let (mut table, mut views) = (Table::new(["VALID RULE", "SEVERITY", "STEPS", "TITLE"]), Vec::new());
     for RuleInfo { name, title, severity, technique, steps, .. } in read_rules(&args.paths)? {
         let step_names = steps.iter().map(|step| step.as_str()).collect::<Vec<_>>().join(",");
-        let step_names = if steps.is_empty() { "-".to_owned() } else { step_names };
-        table.row([name.to_string(), severity.to_string(), step_names, title.clone()]);
+        table.row([name.to_string(), severity.to_string(), or_dash(&step_names), title.clone()]);
         let name = format!("rules/{name}");
-        views.push(RuleView { name, title, severity, technique, steps });
+        let view =
+            json!({ "name": name, "title": title, "severity": severity, "technique": technique, "steps": steps });
+        views.push(view);
     }
     context.print_as(&views, &table.text())
 }

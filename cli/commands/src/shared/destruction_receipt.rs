@@ -3,8 +3,13 @@
 use chancery_client::proto::kms::v1 as kms;
 use cli_common::output::fields::{NodeName, table_time};
 
+/// Formats receipts to follow other text. Each starts with a line break.
+pub(crate) fn receipt_lines<'a>(receipts: impl IntoIterator<Item = &'a kms::DestructionReceipt>) -> String {
+    receipts.into_iter().map(|receipt| format!("\n{}", receipt_text(receipt))).collect()
+}
+
 /// Formats a receipt, with one line for each node.
-pub(crate) fn receipt_text(wire: &kms::DestructionReceipt) -> String {
+fn receipt_text(wire: &kms::DestructionReceipt) -> String {
     let mut lines = vec![format!(
         "destroyed {} at {} (log index {})",
         format_ranges(&wire.versions),

@@ -29,7 +29,7 @@ pub(crate) fn check_output(path: &Path) -> Result<(), Failure> {
 /// Replaces a file atomically, so that a server that reloads it never reads half of it. Other users can read the file.
 pub(crate) fn write_public(path: &Path, content: &str) -> Result<(), Failure> {
     check_output(path)?;
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let dir = private_file::parent_dir(path);
     let write = || -> std::io::Result<()> {
         let mut file = tempfile::Builder::new().permissions(Permissions::from_mode(0o644)).tempfile_in(dir)?;
         file.write_all(content.as_bytes())?;

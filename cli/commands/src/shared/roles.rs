@@ -26,11 +26,6 @@ pub(crate) fn role_scope(role: Role, cluster_wide: bool, context: &Context) -> R
     Ok(Some(context.namespace().clone()))
 }
 
-pub(crate) fn binding(principal: String, role: Role, scope: Option<NamespaceName>) -> Binding {
-    let scope = scope.map_or_else(|| "cluster".to_owned(), |ns| format!("namespaces/{ns}"));
-    Binding { principal, role: role.to_string(), scope, ..Default::default() }
-}
-
 pub(crate) fn parse_role(text: &str) -> Result<Role, String> {
     let names: Vec<&str> = Role::ALL.into_iter().map(Role::as_str).collect();
     Role::parse(text).ok_or_else(|| format!("unknown role `{text}`: use one of {}", names.join(", ")))

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use cli_common::{Exit, Failure};
 use tempfile::{NamedTempFile, SpooledTempFile};
 use tokio::io::AsyncWriteExt as _;
+use transport::private_file::parent_dir;
 
 /// Output for stdout stays in memory up to this size. More goes to an unnamed temporary file.
 const MEMORY_BYTES_MAX: usize = 16 * 1_024 * 1_024;
@@ -24,8 +25,8 @@ impl Output {
     /// Prepares to write to `path`, or to stdout if it is `None`.
     pub(crate) fn create(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path else { return Ok(Self::Stdout(SpooledTempFile::new(MEMORY_BYTES_MAX))) };
-        let temporary = NamedTempFile::new_in(directory_of(path))
-            .map_err(|error| Failure::from_file_error("write", path, &error))?;
+        let temporary =
+            NamedTempFile::new_in(parent_dir(path)).map_err(|error| Failure::from_file_error("write", path, &error))?;
         Ok(Self::File { temporary, path: path.to_owned() })
     }
 
@@ -52,7 +53,7 @@ impl Output {
 fn persist(temporary: NamedTempFile, path: &Path) -> io::Result<()> {
     temporary.as_file().sync_all()?;
     temporary.persist(path).map_err(|error| error.error)?;
-    std::fs::File::open(directory_of(path))?.sync_all()
+    std::fs::File::open(parent_dir(path))?.sync_all()
 }
 
 /// Writes asynchronously, so that Ctrl-C works while a pipe is full.
@@ -67,10 +68,6 @@ async fn copy_to_stdout(mut spool: SpooledTempFile) -> Result<(), Failure> {
         let written = stdout.write_all(buffer.get(..length).unwrap_or_default()).await;
         written.map_err(|error| Failure::from_output_error(&error))?;
     }
-}
-
-fn directory_of(path: &Path) -> &Path {
-    path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn spool_failure(error: &io::Error) -> Failure {

@@ -1,4 +1,4 @@
-//! The `mesh` field of a registration entry, as flags and tables spell it.
+//! The `mesh` field of a registration entry, as flags spell it.
 
 use chancery_client::proto::ca::v1::MeshMode;
 use clap::ValueEnum;
@@ -22,16 +22,6 @@ pub enum MeshSetting {
 }
 
 impl MeshSetting {
-    /// Converts the API's value.
-    pub const fn from_wire(mode: MeshMode) -> Self {
-        match mode {
-            MeshMode::Monitor => Self::Monitor,
-            MeshMode::Enforce => Self::Enforce,
-            MeshMode::EnforceExtendedPaths => Self::EnforceExtendedPaths,
-            MeshMode::Unspecified => Self::Off,
-        }
-    }
-
     /// Returns the API's value.
     pub fn to_wire(self) -> i32 {
         i32::from(match self {
@@ -40,15 +30,5 @@ impl MeshSetting {
             Self::EnforceExtendedPaths => MeshMode::EnforceExtendedPaths,
             Self::Off => MeshMode::Unspecified,
         })
-    }
-
-    /// Returns the value as the flag spells it.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Monitor => "monitor",
-            Self::Enforce => "enforce",
-            Self::EnforceExtendedPaths => "enforce-extended-paths",
-            Self::Off => "off",
-        }
     }
 }

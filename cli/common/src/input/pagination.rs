@@ -22,13 +22,7 @@ pub struct FilterArgs {
 pub struct KeyFilterArgs {
     /// Only include keys that match, for example 'labels.env = prod'; the fields are those of `key list -o json`
     #[arg(long, value_name = "FILTER", default_value = "", hide_default_value = true)]
-    filter: String,
-}
-
-impl From<&KeyFilterArgs> for FilterArgs {
-    fn from(KeyFilterArgs { filter }: &KeyFilterArgs) -> Self {
-        Self { filter: filter.clone() }
-    }
+    pub filter: String,
 }
 
 /// The request of a list RPC.

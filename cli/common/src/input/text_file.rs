@@ -19,11 +19,10 @@ pub fn read_manifest<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
 /// Reads a text file of limited size. The path `-` means stdin.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
     let mut bytes = Vec::new();
-    let source: std::io::Result<Box<dyn std::io::Read>> = match path.to_str() {
-        Some("-") => Ok(Box::new(std::io::stdin())),
-        _ => std::fs::File::open(path).map(|file| Box::new(file) as Box<dyn std::io::Read>),
+    let read_result = match path.to_str() {
+        Some("-") => std::io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes),
+        _ => std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)),
     };
-    let read_result = source.and_then(|reader| reader.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     let failed = |reason: String| unreadable(path, &reason);
     match read_result {
         Err(error) => Err(failed(error.to_string())),

@@ -3,34 +3,23 @@
 use chancery_client::proto::kms::v1::UsageLimits;
 use clap::Args;
 
-/// The value of a limit option: a positive number, or `none`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct LimitArg(Option<u64>);
-
-impl LimitArg {
-    /// Returns the limit, or `None` for unlimited.
-    fn value(self) -> Option<u64> {
-        self.0
-    }
-}
-
 /// Rotation thresholds and usage limits for each key version.
 #[derive(Args, Debug)]
 #[group(skip)]
 pub struct UsageArgs {
     /// Rotate the key after a version has been used this many times (at least 1000), or `none`
     #[arg(long, value_name = "N", value_parser = parse_uses)]
-    rotate_after_uses: Option<LimitArg>,
+    rotate_after_uses: Option<u64>,
     /// Rotate the key after a version has processed this many bytes (at least 1MiB), for example 64GiB, or `none`
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
-    rotate_after_bytes: Option<LimitArg>,
+    rotate_after_bytes: Option<u64>,
     /// Hard limit on encrypt, sign and MAC operations per version, or `none`; it holds across crashes, and the key must
     /// be rotated once it is reached
     #[arg(long, value_name = "N", value_parser = parse_uses)]
-    max_uses: Option<LimitArg>,
+    max_uses: Option<u64>,
     /// Hard limit on bytes per version, for example 1TiB, or `none`
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
-    max_bytes: Option<LimitArg>,
+    max_bytes: Option<u64>,
 }
 
 impl UsageArgs {
@@ -41,7 +30,7 @@ impl UsageArgs {
 
     /// Returns true for `--rotate-after-uses none`.
     pub fn declines_rotation_by_uses(&self) -> bool {
-        self.rotate_after_uses == Some(LimitArg(None))
+        self.rotate_after_uses == Some(0)
     }
 
     /// Returns the hard usage limits. Zero means unlimited.
@@ -60,18 +49,17 @@ impl UsageArgs {
     }
 }
 
-fn to_usage_limits(uses_limit: Option<LimitArg>, bytes_limit: Option<LimitArg>) -> UsageLimits {
-    let limit = |limit: Option<LimitArg>| limit.and_then(LimitArg::value).unwrap_or_default();
-    UsageLimits { uses: limit(uses_limit), bytes: limit(bytes_limit) }
+fn to_usage_limits(uses_limit: Option<u64>, bytes_limit: Option<u64>) -> UsageLimits {
+    UsageLimits { uses: uses_limit.unwrap_or(0), bytes: bytes_limit.unwrap_or(0) }
 }
 
 /// Parses a positive number of uses, or `none`.
-fn parse_uses(text: &str) -> Result<LimitArg, String> {
+fn parse_uses(text: &str) -> Result<u64, String> {
     parse_limit(text, |text| text.parse().ok()).ok_or_else(|| "expected a positive number, or `none`".to_owned())
 }
 
 /// Parses a positive size such as `10GiB`, or `none`.
-fn parse_bytes(text: &str) -> Result<LimitArg, String> {
+fn parse_bytes(text: &str) -> Result<u64, String> {
     parse_limit(text, parse_size).ok_or_else(|| {
         "expected a positive number of bytes, optionally with KiB, MiB, GiB or TiB, or `none`".to_owned()
     })
@@ -83,10 +71,11 @@ pub fn parse_mib(text: &str) -> Result<u32, String> {
     mib.and_then(Result::ok).ok_or_else(|| "expected a size in MiB or GiB, such as 512MiB".to_owned())
 }
 
-fn parse_limit(text: &str, parse: impl Fn(&str) -> Option<u64>) -> Option<LimitArg> {
+/// Parses a positive limit, or `none`, which the API represents as zero.
+fn parse_limit(text: &str, parse: impl Fn(&str) -> Option<u64>) -> Option<u64> {
     match text {
-        "none" => Some(LimitArg(None)),
-        text => parse(text).filter(|limit| *limit > 0).map(|limit| LimitArg(Some(limit))),
+        "none" => Some(0),
+        text => parse(text).filter(|limit| *limit > 0),
     }
 }
 
@@ -118,12 +107,12 @@ mod tests {
             ("3GiB", Some(3 << 30)),
             ("1TiB", Some(1 << 40)),
         ] {
-            assert_eq!(parse_bytes(text), Ok(LimitArg(expected)), "{text}");
+            assert_eq!(parse_bytes(text), Ok(expected.unwrap_or(0)), "{text}");
         }
         for invalid in ["", "0", "0GiB", "GiB", "-1", "1.5GiB", "1 GiB", "1GB", "1g", "99999999999TiB", "None"] {
             assert!(parse_bytes(invalid).is_err(), "{invalid}");
         }
-        assert_eq!((parse_uses("10000"), parse_uses("none")), (Ok(LimitArg(Some(10_000))), Ok(LimitArg(None))));
+        assert_eq!((parse_uses("10000"), parse_uses("none")), (Ok(10_000), Ok(0)));
         for invalid in ["", "0", "1k", "1KiB", "-1", "1_000"] {
             assert!(parse_uses(invalid).is_err(), "{invalid}");
         }

@@ -76,15 +76,12 @@ pub fn from_wire_duration(wire: &Duration) -> Millis {
 
 /// Converts a protobuf timestamp. Times before the Unix epoch become the epoch.
 pub fn from_wire_time(wire: &Timestamp) -> Time {
-    let seconds = u64::try_from(wire.seconds).unwrap_or(0);
-    let millis = u64::try_from(wire.nanos).unwrap_or(0) / 1_000_000;
-    Time(seconds.saturating_mul(1_000).saturating_add(millis))
+    Time(from_wire_duration(&Duration { seconds: wire.seconds, nanos: wire.nanos }).0)
 }
 
 /// Converts a time to a protobuf timestamp.
 pub fn to_wire_time(time: Time) -> Timestamp {
-    let seconds = i64::try_from(time.as_unix_seconds()).unwrap_or(i64::MAX);
-    let nanos = i32::try_from(time.0 % 1_000 * 1_000_000).unwrap_or(0);
+    let Duration { seconds, nanos } = to_wire_duration(Millis(time.0));
     Timestamp { seconds, nanos }
 }
 

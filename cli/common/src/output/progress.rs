@@ -1,8 +1,6 @@
 //! Progress bar and spinner, shown on stderr only if it is a terminal.
 
-use std::io::IsTerminal as _;
-
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::output::note;
 
@@ -14,17 +12,9 @@ impl Progress {
     /// Creates a bar for `total` bytes, or a running count if the total is unknown. Hidden if stderr is not a terminal.
     #[must_use]
     pub fn new(total: Option<u64>) -> Self {
-        let bar = match total {
-            Some(total) => ProgressBar::new(total),
-            None => ProgressBar::no_length(),
-        };
-        if !std::io::stderr().is_terminal() {
-            bar.set_draw_target(ProgressDrawTarget::hidden());
-        }
-        let template = if total.is_some() {
-            "{bytes}  {bar:16.green}  {binary_bytes_per_sec}"
-        } else {
-            "{bytes}  {binary_bytes_per_sec}"
+        let (bar, template) = match total {
+            Some(total) => (ProgressBar::new(total), "{bytes}  {bar:16.green}  {binary_bytes_per_sec}"),
+            None => (ProgressBar::no_length(), "{bytes}  {binary_bytes_per_sec}"),
         };
         // Fall back to the default style if the template does not parse.
         bar.set_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()));
@@ -69,9 +59,6 @@ impl Spinner {
     #[must_use]
     pub fn start() -> Self {
         let spinner = ProgressBar::new_spinner();
-        if !std::io::stderr().is_terminal() {
-            spinner.set_draw_target(ProgressDrawTarget::hidden());
-        }
         spinner.enable_steady_tick(std::time::Duration::from_millis(100));
         Self { spinner, last_printed: String::new() }
     }

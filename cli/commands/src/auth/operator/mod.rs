@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::proto::cluster::v1::{
-    EnrollOperatorRequest, GrantRoleRequest, ListOperatorsRequest, Operator, RenewOperatorRequest,
+    Binding, EnrollOperatorRequest, GrantRoleRequest, ListOperatorsRequest, Operator, RenewOperatorRequest,
     ResumeOperatorRequest, RevokeOperatorRequest, SuspendOperatorRequest, WhoAmIRequest,
 };
 use chancery_client::{Client, Config};
@@ -29,10 +29,10 @@ use transport::credentials::{CredentialsDir, Profile, Protection};
 use transport::ssh_agent::{SshAgentError, SshAgentKey};
 use transport::tls::Identity;
 use types::limits::ACCESS_TOKEN_TTL_MAX;
-use types::{ClusterId, Millis, OperatorName, Reason, Role, SpkiHash};
+use types::{ClusterId, Millis, OperatorName, Reason, Role, Scope, SpkiHash};
 
 use super::operator::recover::RecoverArgs;
-use crate::shared::roles::{binding, parse_role, role_scope};
+use crate::shared::roles::{parse_role, role_scope};
 
 /// Subcommands of `operator`.
 #[derive(Subcommand, Debug)]
@@ -297,7 +297,8 @@ async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
         None => client.operators().enroll(request).await?,
     };
     if let Some(role) = args.role.filter(|_| can_grant) {
-        let binding = binding(operator.name.clone(), role, scope);
+        let scope = scope.map_or(Scope::Cluster, Scope::Namespace).to_string();
+        let binding = Binding { principal: operator.name.clone(), role: role.to_string(), scope, ..Default::default() };
         let request =
             GrantRoleRequest { binding: Some(binding.clone()), validate_only: context.dry_run(), ..Default::default() };
         match client.operators().grant_role(request).await {

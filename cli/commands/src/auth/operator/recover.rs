@@ -87,7 +87,6 @@ fn recovery_advice(used_shares: bool) -> String {
 fn recovery_failure(status: &tonic::Status) -> Failure {
     Failure::from(Error::from_status(status))
         .hint_for(Reason::AlreadyExists, "choose another name, or pass a new directory for the key with --credentials")
-        .hint_for(Reason::Sealed, "chancery seal unseal")
 }
 
 #[cfg(test)]

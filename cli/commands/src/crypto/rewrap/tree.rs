@@ -112,7 +112,7 @@ impl Scan<'_> {
             return Ok(());
         }
         let path = if path.is_symlink() { fs::canonicalize(path)? } else { path.to_owned() };
-        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let parent = transport::private_file::parent_dir(&path);
         let directory = Arc::new(Directory { path: parent.to_owned(), id: file_id(&fs::metadata(parent)?) });
         self.add(Link { directory, name: path.file_name().unwrap_or_default().to_owned() }, &metadata);
         Ok(())

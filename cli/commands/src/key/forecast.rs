@@ -14,6 +14,7 @@ use super::views::{FORECAST_COLUMNS, ForecastView};
 #[derive(Args, Debug)]
 pub(crate) struct ForecastArgs {
     /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME [default: all keys in the namespace]
+    #[arg(conflicts_with = "filter")]
     key: Option<String>,
     /// Only keys due within this time, for example 30d or "this month", and keys whose usage rate is not known yet
     #[arg(long, value_name = "TIME", value_parser = parse_future_time)]

@@ -29,7 +29,7 @@ use crate::shared::keys::check_wrapping_key;
 use crate::shared::pending_approval::PendingFile;
 
 /// IDs of the arguments that configure a new key, and so conflict with `--next-version`.
-const NEW_KEY_ARG_IDS: [&str; 19] = [
+const NEW_KEY_ARG_IDS: [&str; 21] = [
     "algorithm",
     "rotation_period",
     "rotation_jitter",
@@ -37,6 +37,8 @@ const NEW_KEY_ARG_IDS: [&str; 19] = [
     "rotate_after_bytes",
     "max_uses",
     "max_bytes",
+    "budget",
+    "shared_budget",
     "description",
     "labels",
     "deletion_protection",

@@ -6,9 +6,7 @@ use std::collections::BTreeSet;
 
 use types::budget::Disclosure;
 use types::limits::{BUDGET_PRUNE_DELAY, BUDGET_PRUNE_ROWS_MAX, USAGE_BLOCK_DIVISOR};
-use types::{
-    Binding, Budget, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, ResourceKind, Scope, Time,
-};
+use types::{Binding, Budget, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Scope, Time};
 
 use super::context::{ApplyContext, HandlerResult, refuse};
 use crate::model::{BudgetAccount, BudgetLease, BudgetPeriod, BudgetSource, Command, KeyCommand, Reply, RoleCommand};
@@ -152,7 +150,7 @@ impl State {
         if self.budget(&account.source) != Some(budget) {
             return refuse(Reason::Conflict, "the budget changed during the request: try again");
         }
-        self.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
+        self.find_namespace(namespace)?;
         let stored = self.budget_period_table().get(account);
         let period = match stored.filter(|row| row.is_running(budget, self.time())) {
             Some(running) => BudgetPeriod { budget, ..running.clone() },
@@ -173,7 +171,7 @@ const FIRST_BLOCK_ITEMS: u64 = 16;
 
 /// Leases a block of a caller's budget to a node. Its items are lost if the node misses the reply or stops.
 pub(crate) fn lease(ctx: &mut ApplyContext<'_>, node: NodeId, lease: &BudgetLease) -> HandlerResult {
-    ctx.state.node(node).ok_or_else(|| Refusal::not_found(ResourceKind::Node, &node))?;
+    ctx.state.find_node(node)?;
     let period = ctx.state.period_for(lease)?;
     let divisor = USAGE_BLOCK_DIVISOR.saturating_mul(ctx.state.node_table().len() as u64);
     let share = period.budget.items.saturating_sub(period.leased).checked_div(divisor).unwrap_or(0);

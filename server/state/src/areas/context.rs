@@ -29,12 +29,15 @@ pub(crate) struct ApplyContext<'a> {
 }
 
 impl ApplyContext<'_> {
-    pub(crate) fn push_effect(&mut self, effect: Effect) {
-        self.effects.push(effect);
-    }
-
     pub(crate) fn audit_count(&mut self, name: &'static str, count: u64) {
         self.detail = std::mem::take(&mut self.detail).count(name, count);
+    }
+
+    /// Adds a count to the audit record, unless it is zero.
+    pub(crate) fn audit_nonzero(&mut self, name: &'static str, count: u64) {
+        if count > 0 {
+            self.audit_count(name, count);
+        }
     }
 
     pub(crate) fn audit_text(&mut self, name: &'static str, text: &str) {

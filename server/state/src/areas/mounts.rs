@@ -30,7 +30,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &MountCommand) -> Handl
     let (path, old, new) = match command {
         MountCommand::Create { id, path, namespace, kind, settings } => {
             check_new_path(ctx.state, path)?;
-            ctx.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
+            ctx.state.find_namespace(namespace)?;
             ctx.state.check_not_closed(namespace)?;
             let id = id.unwrap_or(ctx.revision);
             let (namespace, kind, settings) = (namespace.clone(), kind.clone(), settings.clone());

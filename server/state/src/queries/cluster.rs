@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use types::{Generation, Millis, NodeId, Reason, Refusal, Revision, Sequence, Time, TrustDomain};
+use types::{Generation, Millis, NodeId, Reason, Refusal, ResourceKind, Revision, Sequence, Time, TrustDomain};
 
 use crate::model::{ClockJump, Cluster, ClusterLimits, Node, PendingClockJump, RemovedNode, Report, Settings};
 use crate::store::State;
@@ -143,6 +143,11 @@ impl State {
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.node_table().get(&id)
+    }
+
+    /// Returns a node, or fails with `NotFound`.
+    pub(crate) fn find_node(&self, id: NodeId) -> Result<&Node, Refusal> {
+        self.node(id).ok_or_else(|| Refusal::not_found(ResourceKind::Node, &id))
     }
 
     /// Returns all nodes, ordered by ID.

@@ -1,6 +1,6 @@
 //! Queries on namespaces, and the checks of whether one may be used.
 
-use types::{NamespaceName, PathPrefixes, Profile, Reason, Refusal, Revision, Time};
+use types::{NamespaceName, PathPrefixes, Profile, Reason, Refusal, ResourceKind, Revision, Time};
 
 use super::page::{Page, page, range_after};
 use crate::model::{Namespace, NamespaceLifecycle, Quarantine};
@@ -23,6 +23,11 @@ impl State {
     #[must_use]
     pub fn namespace(&self, name: &NamespaceName) -> Option<&Namespace> {
         self.namespace_table().get(name)
+    }
+
+    /// Returns a namespace, even if it is destroyed, or fails with `NotFound`.
+    pub(crate) fn find_namespace(&self, name: &NamespaceName) -> Result<&Namespace, Refusal> {
+        self.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))
     }
 
     /// Returns all namespaces, ordered by name.

@@ -20,10 +20,7 @@ impl RowSum {
         let Self(other) = Self::from_row(&encode_row(table, key, row));
         let mut borrow = false;
         for (limb, other) in self.0.iter_mut().zip(other) {
-            let (difference, under) = limb.overflowing_sub(other);
-            let (difference, under_again) = difference.overflowing_sub(u64::from(borrow));
-            *limb = difference;
-            borrow = under || under_again;
+            (*limb, borrow) = limb.borrowing_sub(other, borrow);
         }
     }
 
@@ -31,10 +28,7 @@ impl RowSum {
     pub(crate) fn merge(&mut self, other: &Self) {
         let mut carry = false;
         for (limb, other) in self.0.iter_mut().zip(other.0) {
-            let (sum, over) = limb.overflowing_add(other);
-            let (sum, over_again) = sum.overflowing_add(u64::from(carry));
-            *limb = sum;
-            carry = over || over_again;
+            (*limb, carry) = limb.carrying_add(other, carry);
         }
     }
 

@@ -167,7 +167,7 @@ tables! {
     1 cluster_table: HotTable<(), Cluster>, single(put_cluster);
     3 namespace_table: HotTable<NamespaceName, Namespace>, custom(State::put_namespace);
     4 operator_table: HotTable<OperatorName, Operator>, custom(State::put_operator);
-    5 binding_table: HotTable<Binding, RoleGrant>, custom(State::put_binding);
+    5 binding_table: HotTable<Binding, RoleGrant>, indexed(put_binding, remove_binding, set_binding);
     6 agent_table: HotTable<AgentName, Agent>, custom(State::put_agent);
     7 node_table: Table<NodeId, Node>, custom(State::put_node);
     8 report_table: Table<NodeId, Report>, plain(put_report);

@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use kms::key::ChangeStamp;
 use types::{
-    AgentName, AliasName, Binding, EntryName, KeyName, NamespaceName, NodeId, OperatorName, Principal, Revision,
-    SpkiHash,
+    AgentName, AliasName, EntryName, KeyName, NamespaceName, NodeId, OperatorName, Principal, Revision, SpkiHash,
 };
 
 use super::State;
-use super::indexes::edit::{decrement, increment};
+use super::indexes::edit::count;
 use super::indexes::memory::key_bytes;
-use crate::model::{Agent, Alias, Destruction, Namespace, Node, Operator, Progress, RoleGrant, VersionKey};
+use crate::model::{Agent, Alias, Destruction, Namespace, Node, Operator, Progress, VersionKey};
 
 impl State {
     pub(crate) const fn progress_mut(&mut self) -> &mut Progress {
@@ -20,7 +19,6 @@ impl State {
     }
 
     pub(crate) fn put_namespace(&mut self, name: NamespaceName, row: Namespace) {
-        let lifecycle = row.lifecycle;
         let old_prefixes = self.namespace_table.get(&name).into_iter().flat_map(|old| old.owned_path_prefixes());
         if !old_prefixes.eq(row.owned_path_prefixes()) {
             let others = self.indexes.path_prefixes.iter().filter(|(_, owner)| **owner != name);
@@ -28,29 +26,16 @@ impl State {
             self.indexes.path_prefixes = owners.map(|(prefix, owner)| (prefix.clone(), owner.clone())).collect();
         }
         if let Some(old) = self.namespace_table.get(&name) {
-            self.indexes.dns_suffixes.set(&name, old, false);
+            self.indexes.set_namespace(&name, old, false);
         }
-        self.indexes.dns_suffixes.set(&name, &row, true);
-        let old = self.namespace_table.put(name.clone(), row);
-        self.indexes.update_namespace(&name, old.map(|old| old.lifecycle), lifecycle);
+        self.indexes.set_namespace(&name, &row, true);
+        self.namespace_table.put(name, row);
     }
 
     pub(crate) fn put_operator(&mut self, name: OperatorName, row: Operator) {
         let spki = row.spki;
         let old = self.operator_table.put(name.clone(), row);
         self.indexes.update_spki(old.map(|old| old.spki), spki, Principal::Operator(name));
-    }
-
-    pub(crate) fn put_binding(&mut self, binding: Binding, row: RoleGrant) {
-        self.remove_binding(&binding);
-        self.indexes.set_binding(&binding, &row, true);
-        self.binding_table.put(binding, row);
-    }
-
-    pub(crate) fn remove_binding(&mut self, binding: &Binding) -> bool {
-        let Some(old) = self.binding_table.remove(binding) else { return false };
-        self.indexes.set_binding(binding, &old, false);
-        true
     }
 
     pub(crate) fn put_agent(&mut self, name: AgentName, row: Agent) {
@@ -144,13 +129,15 @@ impl State {
     pub(crate) fn put_entry(&mut self, namespace: NamespaceName, name: EntryName, row: ca::Entry) {
         self.remove_entry(&namespace, &name);
         let row = Arc::new(row);
-        self.indexes.add_entry(&namespace, &name, &row);
-        self.entry_table.put_shared((namespace, name), row);
+        let key = (namespace, name);
+        self.indexes.set_entry(&key, &row, true);
+        self.entry_table.put_shared(key, row);
     }
 
     pub(crate) fn remove_entry(&mut self, namespace: &NamespaceName, name: &EntryName) {
-        if let Some(old) = self.entry_table.remove(&(namespace.clone(), name.clone())) {
-            self.indexes.remove_entry(namespace, name, &old);
+        let key = (namespace.clone(), name.clone());
+        if let Some(old) = self.entry_table.remove(&key) {
+            self.indexes.set_entry(&key, &old, false);
         }
     }
 
@@ -180,13 +167,13 @@ impl State {
 
     pub(crate) fn put_alias(&mut self, namespace: NamespaceName, name: AliasName, row: Alias) {
         if self.alias_table.put((namespace.clone(), name), row).is_none() {
-            increment(&mut self.indexes.alias_counts, &namespace);
+            count(&mut self.indexes.alias_counts, &namespace, true);
         }
     }
 
     pub(crate) fn remove_alias(&mut self, namespace: &NamespaceName, name: &AliasName) {
         if self.alias_table.remove(&(namespace.clone(), name.clone())).is_some() {
-            decrement(&mut self.indexes.alias_counts, namespace);
+            count(&mut self.indexes.alias_counts, namespace, false);
         }
     }
 }

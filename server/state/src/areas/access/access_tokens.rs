@@ -103,15 +103,6 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) ->
     Ok(Reply::Count(count))
 }
 
-/// Revokes the logins and tokens whose principal and authentication match, and returns their number. A token has the
-/// same principal and claims as the login that created it.
-pub(crate) fn revoke_matching(
-    ctx: &mut ApplyContext<'_>,
-    matches: impl Fn(&Principal, &Authentication) -> bool,
-) -> u64 {
-    revoke_where(ctx, |_, grant| matches(&grant.principal, &grant.authentication))
-}
-
 /// Revokes the tokens that match, like [`revoke`].
 pub(crate) fn revoke_where(ctx: &mut ApplyContext<'_>, matches: impl Fn(&TokenId, &TokenGrant) -> bool) -> u64 {
     let rows = ctx.state.access_token_table().iter().filter(|(id, row)| matches(id, &row.grant));

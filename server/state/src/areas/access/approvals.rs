@@ -12,6 +12,7 @@ use types::limits::{
 };
 use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind, Revision, Time};
 
+use super::join_tokens;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{
@@ -460,9 +461,7 @@ pub(crate) fn reset_signatures(ctx: &mut ApplyContext<'_>, applied: Action) {
             ctx.state.put_approval(*id, PendingChange { signatures, reset, ..row.clone() });
         }
     }
-    if count > 0 {
-        ctx.audit_count("signatures_reset", count);
-    }
+    ctx.audit_nonzero("signatures_reset", count);
 }
 
 /// Deletes the open requests of an operator that loses its key or its admin role, so that a successor with the same
@@ -493,10 +492,7 @@ fn set_rules(ctx: &mut ApplyContext<'_>, required: u32) -> HandlerResult {
         return Ok(Reply::Done);
     }
     // Node join tokens created under the old rules would bypass the new ones.
-    let admits_node = |kind: &JoinKind| matches!(kind, JoinKind::Node | JoinKind::Replacement(_));
-    let tokens: Vec<_> =
-        ctx.state.token_table().iter().filter(|(_, row)| admits_node(&row.kind)).map(|(id, _)| *id).collect();
-    tokens.iter().for_each(|id| ctx.state.remove_token(id));
+    join_tokens::remove_where(ctx, |token| matches!(token.kind, JoinKind::Node | JoinKind::Replacement(_)));
     ctx.state.put_approval_rules(ApprovalRules { required, revision: ctx.revision });
     Ok(Reply::Done)
 }

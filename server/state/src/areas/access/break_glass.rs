@@ -80,7 +80,7 @@ pub(crate) fn recover(
     let mark = Recovery { at: now, seal_proof: seal_proof.clone(), marked_by: None, admins_added: None, revision };
     ctx.state.put_recovery(name.clone(), mark);
     ctx.bump_global_revision();
-    ctx.push_effect(Effect::OperatorRecovered { name: name.clone(), seal_proof: seal_proof.clone() });
+    ctx.effects.push(Effect::OperatorRecovered { name: name.clone(), seal_proof: seal_proof.clone() });
     ctx.audit_text_change("spki_sha256", "", &spki.to_hex());
     ctx.audit_text_change("expires", "", &expires.to_rfc3339());
     ctx.audit_text("role", Role::Admin.as_str());

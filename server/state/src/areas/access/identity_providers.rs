@@ -253,9 +253,7 @@ fn unchanged_row(state: &State, name: &IdentityProviderName, revision: Revision)
 
 fn revoke(ctx: &mut ApplyContext<'_>, matches: impl Fn(&TokenGrant) -> bool) {
     let count = access_tokens::revoke_where(ctx, |_, grant| matches(grant));
-    if count > 0 {
-        ctx.audit_count("revoked_tokens", count);
-    }
+    ctx.audit_nonzero("revoked_tokens", count);
 }
 
 fn is_user_of(provider: &IdentityProviderName, grant: &TokenGrant) -> bool {

@@ -20,17 +20,13 @@ use crate::store::State;
 const PRUNED_PER_ENTRY: usize = 16;
 
 pub(crate) fn describe(command: &JoinTokenCommand) -> Description<'_> {
-    match command {
-        JoinTokenCommand::Create { id, .. } => {
-            Description::new(Action::CreateJoinToken, Target::join_token(id), Actor::Caller, Impact::GROWS)
-        }
+    let (action, id, impact) = match command {
+        JoinTokenCommand::Create { id, .. } => (Action::CreateJoinToken, id, Impact::GROWS),
         // Need not wait for all nodes to apply this (no fence), because a token is checked when the later log entry
         // that redeems it is applied.
-        JoinTokenCommand::Revoke { id } => {
-            let target = Target::join_token(id);
-            Description::new(Action::RevokeJoinToken, target, Actor::Caller, Impact::NONE)
-        }
-    }
+        JoinTokenCommand::Revoke { id } => (Action::RevokeJoinToken, id, Impact::NONE),
+    };
+    Description::new(action, Target::join_token(id), Actor::Caller, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &JoinTokenCommand) -> HandlerResult {
@@ -97,10 +93,8 @@ pub(crate) fn create(
     {
         return refuse(Reason::PreconditionFailed, format!("agent `{name}` is banned: choose another name"));
     }
-    if let JoinKind::Replacement(old) = kind
-        && ctx.state.node(*old).is_none()
-    {
-        return Err(Refusal::not_found(ResourceKind::Node, old));
+    if let JoinKind::Replacement(old) = kind {
+        ctx.state.find_node(*old)?;
     }
     let expired = ctx.state.expired_tokens().take(PRUNED_PER_ENTRY).collect::<Vec<_>>();
     checks::capacity("join tokens", ctx.state.token_table().len().saturating_sub(expired.len()), JOIN_TOKENS_MAX)?;
@@ -146,14 +140,15 @@ pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, id: &TokenId) -> HandlerResult 
 
 /// Revokes every unused token of an operator who lost the right to create tokens. They stay revoked if the right returns.
 pub(crate) fn revoke_created_by(ctx: &mut ApplyContext<'_>, creator: &Principal) {
-    let created = ctx.state.token_table().iter().filter(|(_, token)| token.created_by == *creator);
-    let ids: Vec<TokenId> = created.map(|(id, _)| *id).collect();
-    for id in &ids {
-        ctx.state.remove_token(id);
-    }
-    if !ids.is_empty() {
-        ctx.audit_count("join_tokens_revoked", ids.len() as u64);
-    }
+    let count = remove_where(ctx, |token| token.created_by == *creator);
+    ctx.audit_nonzero("join_tokens_revoked", count);
+}
+
+/// Removes the matching tokens and returns their number.
+pub(crate) fn remove_where(ctx: &mut ApplyContext<'_>, matches: impl Fn(&Token) -> bool) -> u64 {
+    let ids: Vec<TokenId> = ctx.state.token_table().iter().filter(|(_, row)| matches(row)).map(|(id, _)| *id).collect();
+    ids.iter().for_each(|id| ctx.state.remove_token(id));
+    ids.len() as u64
 }
 
 /// Returns the `deliverer` bindings that an agent lacks for `allowed_namespaces`. If that list is empty and the agent

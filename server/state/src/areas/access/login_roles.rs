@@ -181,7 +181,7 @@ fn check_settings(state: &State, name: &LoginRoleName, settings: &LoginRoleSetti
     if allowed_ip_ranges.len() > LOGIN_ROLE_LIST_ITEMS_MAX {
         return invalid(format!("a login role can have at most {LOGIN_ROLE_LIST_ITEMS_MAX} IP ranges"));
     }
-    state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
+    state.find_namespace(namespace)?;
     state.check_not_closed(namespace)?;
     // Only an entry from before these paths were reserved can have one. The role would inherit its role bindings.
     let path = format!("/ns/{namespace}/login/{name}");

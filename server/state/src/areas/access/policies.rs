@@ -112,7 +112,7 @@ impl State {
         delete: &BTreeSet<PolicyName>,
     ) -> Result<(), Refusal> {
         if let Some(name) = namespace {
-            self.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
+            self.find_namespace(name)?;
             self.check_not_destroyed(name)?;
         }
         let none = BTreeMap::new();

@@ -212,14 +212,13 @@ pub(crate) fn remove_key(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, 
     let in_namespace = ctx.state.indexes().namespace_bindings.get(namespace).into_iter().flatten();
     let bindings: Vec<Binding> = in_namespace.filter(|binding| binding.scope == scope).cloned().collect();
     bindings.iter().for_each(|binding| remove(ctx, binding));
-    if !bindings.is_empty() {
-        ctx.audit_count("roles_removed", bindings.len() as u64);
-    }
+    ctx.audit_nonzero("roles_removed", bindings.len() as u64);
 }
 
 /// Removes a binding and bumps the revision of its scope.
 pub(crate) fn remove(ctx: &mut ApplyContext<'_>, binding: &Binding) {
-    if ctx.state.remove_binding(binding) {
+    if ctx.state.binding_table().contains(binding) {
+        ctx.state.remove_binding(binding);
         if binding.role == Role::Admin {
             peer_unseal::cancel_grants_by(ctx, &binding.principal);
             join_tokens::revoke_created_by(ctx, &binding.principal);
@@ -428,7 +427,7 @@ fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(
         Role::Auditor | Role::Deliverer | Role::PolicyAdmin | Role::SubjectUser | Role::SubjectAdmin => (false, false),
         Role::CertificateRequester | Role::CertificateAdmin | Role::KmipClient | Role::Viewer => (false, false),
     };
-    state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
+    state.find_namespace(namespace)?;
     let too_narrow = |what: &str| {
         let message = format!("the role `{role}` cannot be limited to {what}: grant it in the whole namespace");
         Refusal::new(Reason::InvalidArgument, message)

@@ -49,14 +49,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ScimCommand) -> Handle
     match command {
         ScimCommand::CreateUser { provider, id, change } => {
             let count = ctx.state.indexes().scim.user_counts.get(provider).copied();
-            check_new(
-                ctx.state,
-                provider,
-                "users",
-                count,
-                SCIM_USERS_MAX,
-                ctx.state.scim_user(provider, id).is_some(),
-            )?;
+            let is_id_taken = ctx.state.scim_user(provider, id).is_some();
+            check_new(ctx.state, provider, "users", count, SCIM_USERS_MAX, is_id_taken)?;
             put_user(ctx, provider, id, None, change)
         }
         ScimCommand::UpdateUser { provider, id, change } => {
@@ -72,14 +66,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ScimCommand) -> Handle
         }
         ScimCommand::CreateGroup { provider, id, change } => {
             let count = ctx.state.indexes().scim.group_counts.get(provider).copied();
-            check_new(
-                ctx.state,
-                provider,
-                "groups",
-                count,
-                SCIM_GROUPS_MAX,
-                ctx.state.scim_group(provider, id).is_some(),
-            )?;
+            let is_id_taken = ctx.state.scim_group(provider, id).is_some();
+            check_new(ctx.state, provider, "groups", count, SCIM_GROUPS_MAX, is_id_taken)?;
             let empty = ScimGroup { created: ctx.leader_time, ..ScimGroup::default() };
             put_group(ctx, provider, id, &empty, change)
         }
@@ -313,9 +301,7 @@ fn put_group(
 
     set_membership(ctx, provider, id, &added, true);
     set_membership(ctx, provider, id, &removed, false);
-    if unknown > 0 {
-        ctx.audit_count("unknown_members", unknown);
-    }
+    ctx.audit_nonzero("unknown_members", unknown);
     if is_renamed {
         ctx.bump_global_revision();
         let (from, to) = (mapping(provider, old), mapping(provider, &new));

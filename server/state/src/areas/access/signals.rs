@@ -379,15 +379,14 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
 }
 
 /// Revokes the logins and tokens that match one of `keys` and come from an authentication at or before `time`.
+/// A token has the same principal and claims as the login that created it.
 fn revoke_logins(ctx: &mut ApplyContext<'_>, keys: &BTreeSet<Principal>, time: Time) {
-    let count = access_tokens::revoke_matching(ctx, |principal: &Principal, authentication: &Authentication| {
-        let Principal::User(user) = principal else { return false };
-        authentication.authenticated_at <= Some(time)
-            && Signals::keys(user, authentication).iter().any(|key| keys.contains(key))
+    let count = access_tokens::revoke_where(ctx, |_, grant| {
+        let Principal::User(user) = &grant.principal else { return false };
+        grant.authentication.authenticated_at <= Some(time)
+            && Signals::keys(user, &grant.authentication).iter().any(|key| keys.contains(key))
     });
-    if count > 0 {
-        ctx.audit_count("revoked_tokens", count);
-    }
+    ctx.audit_nonzero("revoked_tokens", count);
 }
 
 fn revoke_all_sessions(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName, time: Time) {

@@ -165,17 +165,11 @@ pub(super) fn deactivate_authorization(
     index: usize,
 ) -> HandlerResult {
     let order = ctx.state.acme_order(namespace, account, id)?.clone();
-    let authorization = order.authorization(index)?.clone();
+    let mut authorization = order.authorization(index)?.clone();
     if !authorization.is_deactivated {
         check_active(&order, &authorization, ctx.leader_time)?;
-        put_authorization(
-            ctx,
-            namespace,
-            id,
-            order,
-            index,
-            AcmeAuthorization { is_deactivated: true, ..authorization },
-        );
+        authorization.is_deactivated = true;
+        put_authorization(ctx, namespace, id, order, index, authorization);
     }
     Ok(Reply::Done)
 }

@@ -5,7 +5,7 @@ use types::limits::NODE_ID_STEP;
 use types::{NamespaceName, NodeId, Principal, Reason, Refusal, Revision, Time};
 
 use super::access;
-use crate::areas::access::approvals;
+use crate::areas::access::{approvals, join_tokens};
 use crate::areas::audit_logs;
 use crate::areas::checks;
 use crate::areas::cluster::clock;
@@ -55,8 +55,7 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     ctx.state.put_activity_coverage(ActivityCoverage { since: ctx.now });
     let reason_to_deactivate = if *compromised { DeactivationReason::Compromised } else { DeactivationReason::Lost };
     authorities::deactivate(ctx, |_| true, reason_to_deactivate)?;
-    let tokens: Vec<_> = ctx.state.token_table().iter().map(|(id, _)| *id).collect();
-    tokens.iter().for_each(|id| ctx.state.remove_token(id));
+    join_tokens::remove_where(ctx, |_| true);
     root_keys::abandon_staged(ctx);
     peer_unseal::reset(ctx);
     approvals::delete_all(ctx);

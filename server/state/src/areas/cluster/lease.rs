@@ -20,8 +20,7 @@ pub(crate) fn set_lease(ctx: &mut ApplyContext<'_>, duration: Millis) -> Handler
         );
     }
     let old = ctx.state.settings();
-    let longest = old.previous_lease.map_or(old.lease, |before| before.max(old.lease));
-    let previous_lease = Some(longest).filter(|longest| *longest > duration);
+    let previous_lease = Some(ctx.state.longest_lease()).filter(|longest| *longest > duration);
     ctx.state.put_settings(Settings { lease: duration, previous_lease, revision: ctx.revision, ..old });
     ctx.audit_count_change("lease_ms", old.lease.0, duration.0);
     Ok(Reply::Done)

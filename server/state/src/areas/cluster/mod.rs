@@ -16,46 +16,26 @@ use super::description::{Actor, Description, Impact, Target};
 use crate::model::ClusterCommand;
 
 pub(crate) fn describe(command: &ClusterCommand) -> Description<'_> {
-    match command {
+    let version = || Target::cluster().with_revision(|state| state.version_row().get(&()).map(|row| row.revision));
+    let settings = || Target::cluster().with_revision(|state| Some(state.settings().revision));
+    let (action, target, actor) = match command {
         ClusterCommand::Init(new) => {
-            let target = Target::named(format!("clusters/{}", new.cluster));
-            Description::new(Action::Init, target, Actor::LocalAdmin, Impact::NONE)
+            (Action::Init, Target::named(format!("clusters/{}", new.cluster)), Actor::LocalAdmin)
         }
         // Needs no fence, because no node of the new generation is running yet.
-        ClusterCommand::OpenGeneration(_) => {
-            let target = Target::cluster();
-            Description::new(Action::OpenGeneration, target, Actor::LocalAdmin, Impact::NONE)
-        }
-        ClusterCommand::RaiseVersion { .. } => {
-            let target = Target::cluster().with_revision(|state| state.version_row().get(&()).map(|row| row.revision));
-            Description::new(Action::UpgradeCluster, target, Actor::Caller, Impact::NONE)
-        }
+        ClusterCommand::OpenGeneration(_) => (Action::OpenGeneration, Target::cluster(), Actor::LocalAdmin),
+        ClusterCommand::RaiseVersion { .. } => (Action::UpgradeCluster, version(), Actor::Caller),
         // Lease and time changes need no fence (a wait until no node serves the old state). Other fences already allow
         // for the longer lease duration, whatever the clocks show.
-        ClusterCommand::SetLease { .. } => {
-            let target = Target::cluster().with_revision(|state| Some(state.settings().revision));
-            Description::new(Action::SetLease, target, Actor::Caller, Impact::NONE)
-        }
-        ClusterCommand::SetLimits(_) => {
-            let target = Target::cluster().with_revision(|state| Some(state.settings().revision));
-            Description::new(Action::SetLimits, target, Actor::Caller, Impact::NONE)
-        }
-        ClusterCommand::SettleLease { .. } => {
-            Description::new(Action::SetLease, Target::cluster(), Actor::AnyNode, Impact::NONE)
-        }
-        ClusterCommand::ResetTime => {
-            Description::new(Action::ResetTime, Target::cluster(), Actor::Caller, Impact::NONE)
-        }
-        ClusterCommand::RecoverTime(_) => {
-            Description::new(Action::RecoverTime, Target::cluster(), Actor::SealHolder, Impact::NONE)
-        }
-        ClusterCommand::FollowClocks => {
-            Description::new(Action::ResetTime, Target::cluster(), Actor::AnyNode, Impact::NONE)
-        }
-        ClusterCommand::ConfirmTime { .. } => {
-            Description::new(Action::ConfirmTime, Target::cluster(), Actor::Caller, Impact::NONE)
-        }
-    }
+        ClusterCommand::SetLease { .. } => (Action::SetLease, settings(), Actor::Caller),
+        ClusterCommand::SetLimits(_) => (Action::SetLimits, settings(), Actor::Caller),
+        ClusterCommand::SettleLease { .. } => (Action::SetLease, Target::cluster(), Actor::AnyNode),
+        ClusterCommand::ResetTime => (Action::ResetTime, Target::cluster(), Actor::Caller),
+        ClusterCommand::RecoverTime(_) => (Action::RecoverTime, Target::cluster(), Actor::SealHolder),
+        ClusterCommand::FollowClocks => (Action::ResetTime, Target::cluster(), Actor::AnyNode),
+        ClusterCommand::ConfirmTime { .. } => (Action::ConfirmTime, Target::cluster(), Actor::Caller),
+    };
+    Description::new(action, target, actor, Impact::NONE)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ClusterCommand) -> HandlerResult {

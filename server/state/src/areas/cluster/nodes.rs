@@ -1,10 +1,8 @@
 //! Admits, promotes and removes nodes, and records their clock and audit log reports (`docs/spec/membership.md`).
 
-use std::collections::BTreeSet;
-
 use audit::{Head, LogName};
 use types::limits::{NODES_MAX, SITE_NAME_BYTES_MAX, VOTERS_MAX};
-use types::{Action, NodeId, Principal, Reason, Refusal, ResourceKind, TokenId};
+use types::{Action, NodeId, Principal, Reason, Refusal, TokenId};
 
 use super::clock;
 use crate::areas::access::join_tokens;
@@ -95,7 +93,12 @@ pub(crate) fn redeem(
     checks::address("API", &info.api_address)?;
     let allowed = ctx.state.allowed_seals();
     if info.seals.is_empty() || !info.seals.is_subset(&allowed) {
-        return refuse(Reason::PreconditionFailed, seal_not_allowed(&allowed));
+        let message = format!(
+            "this cluster allows only these seal types: {}. Start the node with `--seal TYPE` and one of them; the \
+             join token is still valid",
+            SealKind::list(&allowed)
+        );
+        return refuse(Reason::PreconditionFailed, message);
     }
     checks::capacity("nodes", ctx.state.node_table().len(), NODES_MAX)?;
     let Some(number) = ctx.state.progress().last_node.0.checked_add(1) else {
@@ -122,20 +125,9 @@ pub(crate) fn redeem(
     Ok(Reply::Node(node))
 }
 
-/// The message for a joining node whose seal type the cluster does not allow.
-fn seal_not_allowed(allowed: &BTreeSet<SealKind>) -> String {
-    format!(
-        "this cluster allows only these seal types: {}. Start the node with `--seal TYPE` and one of them; the join \
-         token is still valid",
-        SealKind::list(allowed)
-    )
-}
-
 /// Records a node's new addresses, seal types or placement.
 pub(crate) fn update(ctx: &mut ApplyContext<'_>, node: NodeId, change: &NodeChange) -> HandlerResult {
-    let Some(row) = ctx.state.node(node).cloned() else {
-        return Err(Refusal::not_found(ResourceKind::Node, &node));
-    };
+    let row = ctx.state.find_node(node)?.clone();
     let old = &row.info;
     let info = match change {
         NodeChange::Addresses { peer, api } => {
@@ -189,9 +181,7 @@ fn find_admitted(ctx: &ApplyContext<'_>, info: &NodeInfo) -> Option<NodeId> {
 pub(crate) fn report(ctx: &mut ApplyContext<'_>, report: &NodeReport) -> HandlerResult {
     let NodeReport { node, clock, steady, audit_size, audit_root, api_address, max_version, serves_bundle, .. } =
         report;
-    let Some(row) = ctx.state.node_table().get(node).cloned() else {
-        return Err(Refusal::not_found(ResourceKind::Node, node));
-    };
+    let row = ctx.state.find_node(*node)?.clone();
     checks::address("API", api_address)?;
     if let Some(committed) = ctx.state.report(*node) {
         check_audit(committed, report)?;
@@ -250,9 +240,7 @@ pub(crate) fn remove(
     forced: bool,
     compromised: bool,
 ) -> HandlerResult {
-    let Some(row) = ctx.state.node_table().get(&node).cloned() else {
-        return Err(Refusal::not_found(ResourceKind::Node, &node));
-    };
+    let row = ctx.state.find_node(node)?.clone();
     let voters = ctx.state.voters();
     if voters.len() == 1 && voters.contains(&node) {
         let message = format!("cannot remove {node}: it is the last voter");
@@ -339,9 +327,7 @@ fn clear_replacement(ctx: &mut ApplyContext<'_>, node: NodeId) {
 
 /// Promotes a learner to a voter. It starts voting once it has caught up.
 pub(crate) fn promote(ctx: &mut ApplyContext<'_>, node: NodeId) -> HandlerResult {
-    let Some(row) = ctx.state.node_table().get(&node).cloned() else {
-        return Err(Refusal::not_found(ResourceKind::Node, &node));
-    };
+    let row = ctx.state.find_node(node)?.clone();
     if row.is_voter {
         return refuse(Reason::PreconditionFailed, format!("{node} is already a voter"));
     }

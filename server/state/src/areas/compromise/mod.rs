@@ -6,7 +6,7 @@ pub(crate) mod exposure;
 use types::limits::{KEYS_MARKED_PER_ENTRY, NODES_MAX, PREVIOUS_KEY_SETS_MAX};
 use types::{Action, CertificateIssuerName, NodeId, Reason, Refusal, Revision, SpkiHash};
 
-use crate::areas::access::access_tokens;
+use crate::areas::access::{access_tokens, aws_sessions, join_tokens};
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
@@ -273,10 +273,9 @@ fn finish(ctx: &mut ApplyContext<'_>, force: bool) -> HandlerResult {
 
 /// Deletes all join tokens and revokes all other tokens and AWS credentials. Returns the number of tokens.
 fn end_tokens(ctx: &mut ApplyContext<'_>) -> u64 {
-    let join_tokens: Vec<_> = ctx.state.token_table().iter().map(|(id, _)| *id).collect();
-    join_tokens.iter().for_each(|id| ctx.state.remove_token(id));
-    crate::areas::access::aws_sessions::revoke_all(ctx);
-    access_tokens::revoke_matching(ctx, |_, _| true).saturating_add(join_tokens.len() as u64)
+    let removed = join_tokens::remove_where(ctx, |_| true);
+    aws_sessions::revoke_all(ctx);
+    access_tokens::revoke_where(ctx, |_, _| true).saturating_add(removed)
 }
 
 fn delete_acme_keys(ctx: &mut ApplyContext<'_>) -> u64 {

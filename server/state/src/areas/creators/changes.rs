@@ -48,12 +48,6 @@ pub(crate) struct AccessTables {
     namespaces: HotTable<NamespaceName, Namespace>,
 }
 
-/// A row before and after a command. `None` means that it does not exist.
-struct Compared<'a, V> {
-    old: Option<&'a V>,
-    new: Option<&'a V>,
-}
-
 #[derive(Default)]
 struct Changes(Vec<(AccessItem, Change)>);
 
@@ -137,28 +131,24 @@ impl AccessTables {
         for (id, old, new) in state.access_token_table().changes_since(&self.access_tokens) {
             if let Some(item) = old.or(new).and_then(|row| Item::of_token(*id, row.grant.kind())) {
                 // An expired secret ID can be imported again.
-                changes.add_row(|| item, Compared { old, new }, |old, new| updated(old.created < new.created));
+                changes.add_row(|| item, old, new, |old, new| updated(old.created < new.created));
             }
         }
         for (group, old, new) in state.group_table().changes_since(&self.groups) {
             let members: BTreeSet<_> = old.into_iter().chain(new).flat_map(|row| &row.members).collect();
             for member in members {
-                let rows = Compared {
-                    old: old.and_then(|row| row.members.get(member)),
-                    new: new.and_then(|row| row.members.get(member)),
-                };
-                changes.add_row(|| Item::GroupMember(group.clone(), member.clone()), rows, |_, _| None);
+                let old = old.and_then(|row| row.members.get(member));
+                let new = new.and_then(|row| row.members.get(member));
+                changes.add_row(|| Item::GroupMember(group.clone(), member.clone()), old, new, |_, _| None);
             }
         }
         for (scope, old, new) in state.policy_set_table().changes_since(&self.policies) {
             let names: BTreeSet<_> = old.into_iter().chain(new).flat_map(|row| row.documents.keys()).collect();
             for name in names {
-                let rows = Compared {
-                    old: old.and_then(|row| row.documents.get(name)),
-                    new: new.and_then(|row| row.documents.get(name)),
-                };
+                let old = old.and_then(|row| row.documents.get(name));
+                let new = new.and_then(|row| row.documents.get(name));
                 let item = || Item::Policy(scope.clone(), name.clone());
-                changes.add_row(item, rows, |old, new| updated(old.text != new.text));
+                changes.add_row(item, old, new, |old, new| updated(old.text != new.text));
             }
         }
         changes.0
@@ -175,17 +165,19 @@ impl Changes {
         compare: impl Fn(&V, &V) -> Option<Change>,
     ) {
         for (key, old, new) in new.changes_since(old) {
-            self.add_row(|| item(key.clone()), Compared { old, new }, &compare);
+            self.add_row(|| item(key.clone()), old, new, &compare);
         }
     }
 
+    /// Adds a row, given its value before and after the command. `None` means that it does not exist.
     fn add_row<V>(
         &mut self,
         item: impl FnOnce() -> AccessItem,
-        rows: Compared<'_, V>,
+        old: Option<&V>,
+        new: Option<&V>,
         compare: impl FnOnce(&V, &V) -> Option<Change>,
     ) {
-        let change = match (rows.old, rows.new) {
+        let change = match (old, new) {
             (None, _) => Some(Change::Created),
             (_, None) => Some(Change::Removed),
             (Some(old), Some(new)) => compare(old, new),

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use types::limits::SUBJECTS_REMOVED_MAX;
 use types::{KeyId, NamespaceName, Reason, Revision, SubjectHash, Time};
 
-use super::namespace_id;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::keys::erasure::ErasureStatus;
 use crate::model::{Namespace, Reply};
@@ -56,9 +55,9 @@ struct Batch {
 }
 
 pub(super) fn purge(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName) -> HandlerResult {
-    let id = namespace_id(ctx.state, namespace)?;
-    let batch = ctx.state.namespace(namespace).map(|row| ctx.state.purge_batch(row, ctx.now));
-    Ok(Reply::Count(batch.map_or(0, |batch| remove(ctx, id, batch))))
+    let row = ctx.state.find_namespace(namespace)?;
+    let (id, batch) = (row.id, ctx.state.purge_batch(row, ctx.now));
+    Ok(Reply::Count(remove(ctx, id, batch)))
 }
 
 pub(super) fn prune(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName) -> HandlerResult {

@@ -3,7 +3,6 @@
 use types::limits::{HOLD_REASON_BYTES_MAX, HOLDS_MAX, HOLDS_PER_NAMESPACE_MAX};
 use types::{Action, HoldName, NamespaceName, Reason, Refusal, ResourceKind, SubjectHash};
 
-use super::namespace_id;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
@@ -12,16 +11,13 @@ use crate::queries::page::{Page, namespace_range, page};
 use crate::store::State;
 
 pub(crate) fn describe(command: &HoldCommand) -> Description<'_> {
-    match command {
+    let (action, namespace, name, impact) = match command {
         // A hold counts as a revocation: it takes away permission to erase, and must be accepted on a nearly full disk.
-        HoldCommand::Create { namespace, name, .. } => {
-            let target = target(namespace, name);
-            Description::new(Action::CreateHold, target, Actor::Caller, Impact::REVOKES)
-        }
-        HoldCommand::Delete { namespace, name } => {
-            Description::new(Action::DeleteHold, target(namespace, name), Actor::Caller, Impact::NONE)
-        }
-    }
+        HoldCommand::Create { namespace, name, .. } => (Action::CreateHold, namespace, name, Impact::REVOKES),
+        HoldCommand::Delete { namespace, name } => (Action::DeleteHold, namespace, name, Impact::NONE),
+    };
+    let target = Target::named(format!("namespaces/{namespace}/holds/{name}")).in_namespace(namespace);
+    Description::new(action, target, Actor::Caller, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &HoldCommand) -> HandlerResult {
@@ -97,7 +93,7 @@ fn create(
     subject: Option<SubjectHash>,
     reason: &str,
 ) -> HandlerResult {
-    namespace_id(ctx.state, namespace)?;
+    ctx.state.find_namespace(namespace)?;
     ctx.state.check_not_destroyed(namespace)?;
     if reason.trim().is_empty() || reason.len() > HOLD_REASON_BYTES_MAX || reason.contains(char::is_control) {
         let message = format!("a hold needs a reason: one line of at most {HOLD_REASON_BYTES_MAX} bytes");
@@ -159,8 +155,4 @@ fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &HoldName
 fn audit_hold(ctx: &mut ApplyContext<'_>, hold: &Hold) {
     ctx.audit_text("subject", &hold.subject.map_or_else(|| "all".to_owned(), SubjectHash::to_hex));
     ctx.audit_text("reason", &hold.reason);
-}
-
-fn target<'a>(namespace: &'a NamespaceName, name: &HoldName) -> Target<'a> {
-    Target::named(format!("namespaces/{namespace}/holds/{name}")).in_namespace(namespace)
 }

@@ -65,8 +65,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &SubjectCommand) -> Han
 impl State {
     /// Returns the keys of the subjects in the namespace with the ID `namespace`.
     pub fn subject_keys(&self, namespace: KeyId) -> impl Iterator<Item = (SubjectHash, &SubjectKey)> {
-        let rows = self.subject_table().range((namespace, SubjectHash([0; 16]))..=(namespace, SubjectHash([0xff; 16])));
-        rows.filter_map(|((_, subject), row)| Some((*subject, row.key()?)))
+        self.subjects_after(namespace, None).filter_map(|(subject, row)| Some((subject, row.key()?)))
     }
 
     /// Returns a subject's key or tombstone.
@@ -125,7 +124,7 @@ fn create(
     keys: &[(SubjectHash, SubjectKey)],
     if_erased: IfErased,
 ) -> HandlerResult {
-    let id = namespace_id(ctx.state, namespace)?;
+    let id = ctx.state.find_namespace(namespace)?.id;
     ctx.state.check_usable(namespace)?;
     check_batch_size(keys.len())?;
     let mut new_keys: BTreeMap<SubjectHash, &SubjectKey> = BTreeMap::new();
@@ -166,7 +165,7 @@ fn erase(
     subjects: &[SubjectHash],
     urgent: bool,
 ) -> HandlerResult {
-    let id = namespace_id(ctx.state, namespace)?;
+    let id = ctx.state.find_namespace(namespace)?.id;
     ctx.state.check_not_destroyed(namespace)?;
     // A quarantined namespace may have lost holds that were placed after its backup.
     ctx.state.check_not_quarantined(namespace)?;
@@ -249,10 +248,6 @@ fn check_batch_size(count: usize) -> Result<(), Refusal> {
         1..=BATCH_ITEMS_MAX => Ok(()),
         _ => refuse(Reason::LimitExceeded, format!("a request can have at most {BATCH_ITEMS_MAX} subjects: split it")),
     }
-}
-
-fn namespace_id(state: &State, namespace: &NamespaceName) -> Result<KeyId, Refusal> {
-    state.namespace(namespace).map(|row| row.id).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))
 }
 
 fn erased_error(subject: SubjectHash) -> Refusal {

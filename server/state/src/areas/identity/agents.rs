@@ -172,11 +172,7 @@ fn revoke(ctx: &mut ApplyContext<'_>, name: &AgentName, ban: bool) -> HandlerRes
         ctx.revoke_certificates_through(name);
     }
     // Remove the agent's unused join tokens, which would let the old machine rejoin.
-    let admits = |kind: &JoinKind| matches!(kind, JoinKind::Agent(admitted) if admitted == name);
-    let tokens = ctx.state.token_table().iter().filter(|(_, token)| admits(&token.kind)).map(|(id, _)| *id);
-    for token in tokens.collect::<Vec<_>>() {
-        ctx.state.remove_token(&token);
-    }
+    join_tokens::remove_where(ctx, |token| matches!(&token.kind, JoinKind::Agent(admitted) if admitted == name));
     ctx.audit_text_change("spki_sha256", &row.spki.to_hex(), "");
     ctx.audit_flag_change("banned", row.banned, ban);
     let now = ctx.now;

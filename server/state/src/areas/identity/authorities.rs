@@ -105,9 +105,7 @@ fn publish(
     not_after: Time,
 ) -> HandlerResult {
     let trust_domain = ctx.state.require_cluster()?.trust_domain.clone();
-    if !ctx.state.node_table().contains(&node) {
-        return Err(Refusal::not_found(ResourceKind::Node, &node));
-    }
+    ctx.state.find_node(node)?;
     let mut authority = Authority::generated(node, certificate.to_vec(), jwt_key.to_vec(), &trust_domain, ctx.now)?;
     if authority.not_after != not_after || generated > not_after {
         return refuse(Reason::InvalidArgument, "the authority's validity period does not match its certificate");

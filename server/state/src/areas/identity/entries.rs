@@ -56,7 +56,7 @@ struct NamespaceScope<'a> {
 
 impl<'a> NamespaceScope<'a> {
     fn load(state: &'a State, namespace: &NamespaceName) -> Result<Self, Refusal> {
-        let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
+        let row = state.find_namespace(namespace)?;
         state.check_not_closed(namespace)?;
         let trust_domain = &state.require_cluster()?.trust_domain;
         let suffixes = row.settings.dns_suffixes.iter().map(|text| DnsName::parse(text)).collect::<Result<_, _>>()?;
@@ -198,14 +198,10 @@ pub(crate) fn write_batch(ctx: &mut ApplyContext<'_>, batch: &EntryBatch) -> Han
         ctx.audit_text("selector_changes", &changed_selectors);
     }
     *ctx.state = copy;
-    for (count, names) in
-        ["deleted", "updated", "created"].into_iter().zip(entry_names).filter(|(_, names)| !names.is_empty())
-    {
-        ctx.audit_count(count, names.len() as u64);
+    for (count, names) in ["deleted", "updated", "created"].into_iter().zip(entry_names) {
+        ctx.audit_nonzero(count, names.len() as u64);
     }
-    if !summary.is_empty() {
-        ctx.detail = std::mem::take(&mut ctx.detail).long_text(&CHANGE_FIELDS, &summary);
-    }
+    ctx.audit_long_text(&CHANGE_FIELDS, &summary);
     Ok(Reply::Done)
 }
 
@@ -235,24 +231,22 @@ fn write_each<'a>(ctx: &mut ApplyContext<'_>, batch: &'a EntryBatch) -> Result<(
 }
 
 fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName, body: &EntryBody) -> HandlerResult {
-    let entry = {
-        let scope = NamespaceScope::load(ctx.state, namespace)?;
-        if ctx.state.entry(namespace, name).is_some() {
-            return refuse(Reason::AlreadyExists, format!("entry `{name}` already exists: choose another name"));
-        }
-        checks::cluster_limit("entries", ctx.state.entry_table().len(), ctx.state.limits().entries)?;
-        checks::quota(ctx.state, namespace, checks::Quota::Entries)?;
-        let free = (ctx.state.limits().entries as usize).saturating_sub(ctx.state.entry_table().len());
-        let used = usize::try_from(ctx.state.key_and_entry_counts(namespace).1).unwrap_or(usize::MAX);
-        checks::fair_share("entries", used, free)?;
-        check_parent(ctx, namespace, &body.parent)?;
-        ctx.state.check_not_reserved(&body.dns_names)?;
-        check_federation(ctx.state, body, None)?;
-        check_expiry(ctx.now, body.expires)?;
-        // Use the leader's clock as the creation time. Agents order a workload's identities by creation time, and
-        // cluster time advances in steps that are too coarse for that.
-        ca::Entry::new(parse(&scope, body)?, scope.grant(namespace), ctx.leader_time, ctx.revision)?
-    };
+    let scope = NamespaceScope::load(ctx.state, namespace)?;
+    if ctx.state.entry(namespace, name).is_some() {
+        return refuse(Reason::AlreadyExists, format!("entry `{name}` already exists: choose another name"));
+    }
+    checks::cluster_limit("entries", ctx.state.entry_table().len(), ctx.state.limits().entries)?;
+    checks::quota(ctx.state, namespace, checks::Quota::Entries)?;
+    let free = (ctx.state.limits().entries as usize).saturating_sub(ctx.state.entry_table().len());
+    let used = usize::try_from(ctx.state.key_and_entry_counts(namespace).1).unwrap_or(usize::MAX);
+    checks::fair_share("entries", used, free)?;
+    check_parent(ctx, namespace, &body.parent)?;
+    ctx.state.check_not_reserved(&body.dns_names)?;
+    check_federation(ctx.state, body, None)?;
+    check_expiry(ctx.now, body.expires)?;
+    // Use the leader's clock as the creation time. Agents order a workload's identities by creation time, and
+    // cluster time advances in steps that are too coarse for that.
+    let entry = ca::Entry::new(parse(&scope, body)?, scope.grant(namespace), ctx.leader_time, ctx.revision)?;
     check_names_owned(ctx.state, namespace, entry.spec())?;
     check_template_count(ctx.state, namespace, entry.spec())?;
     write(ctx, namespace, name, entry);

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use kms::{Key, KeyVersion, Purpose, VersionActivity, VersionState};
 use types::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX, USAGE_REPORT_VERSIONS_MAX, VERSIONS_DESTROYED_MAX};
-use types::{KeyId, KeyName, NodeId, Reason, Refusal, ResourceKind, Time};
+use types::{KeyId, KeyName, NodeId, Reason, Refusal, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::model::{ActivityCoverage, ActivityCursor, LastUse, Node, Reply};
@@ -122,9 +122,7 @@ pub(crate) fn count_uses(
     through: Time,
     uses: &[(KeyId, u32, kms::VersionActivity)],
 ) -> HandlerResult {
-    let Some(admitted) = ctx.state.node(node).map(|row| row.admitted) else {
-        return Err(Refusal::not_found(ResourceKind::Node, &node));
-    };
+    let admitted = ctx.state.find_node(node)?.admitted;
     let counted = ctx.state.next_uncounted_record(node);
     if start != counted || end <= start {
         return refuse(Reason::NotDue, format!("key uses of {node} are already counted up to record {counted}"));

@@ -59,9 +59,7 @@ impl State {
 }
 
 fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &AliasName, key: &KeyName) -> HandlerResult {
-    if ctx.state.namespace(namespace).is_none() {
-        return Err(Refusal::not_found(ResourceKind::Namespace, namespace));
-    }
+    ctx.state.find_namespace(namespace)?;
     if ctx.state.alias(namespace, name).is_some() {
         return refuse(
             Reason::AlreadyExists,

@@ -87,7 +87,7 @@ impl<'a> DestructionTarget<'a> {
         if let [only] = versions.as_slice() {
             ctx.audit_count("version", u64::from(*only));
         }
-        ctx.push_effect(Effect::KeyDestroyed { key: id, versions: versions.clone() });
+        ctx.effects.push(Effect::KeyDestroyed { key: id, versions: versions.clone() });
         begin_receipt(ctx, id, versions, urgent);
     }
 }

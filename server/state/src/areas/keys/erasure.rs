@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use types::limits::{
     DESTROYED_KEY_RETENTION, ERASURE_BACKLOG_MAX, ERASURE_DEADLINE, ERASURE_DELAY, ERASURE_HISTORY_MAX,
 };
-use types::{KeyId, NamespaceName, NodeId, Reason, Refusal, ResourceKind, Revision, Time};
+use types::{KeyId, NamespaceName, NodeId, Reason, Revision, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::model::{Destruction, ErasureReport, Reply};
@@ -142,9 +142,7 @@ pub(crate) fn begin_receipt(ctx: &mut ApplyContext<'_>, key: types::KeyId, versi
 /// Records that a node has erased its disk up to log index `through`, which must be higher than in its previous report.
 /// A receipt uses the first report that covers its destruction.
 pub(crate) fn report_erasure(ctx: &mut ApplyContext<'_>, node: NodeId, through: Revision) -> HandlerResult {
-    if ctx.state.node(node).is_none() {
-        return Err(Refusal::not_found(ResourceKind::Node, &node));
-    }
+    ctx.state.find_node(node)?;
     if through > ctx.revision || ctx.state.erased_through(node) >= Some(through) {
         return refuse(
             Reason::NotDue,

@@ -214,7 +214,8 @@ pub(crate) fn add_version(
     }
     let usage = ctx.state.usage(&key.id, key.primary).copied();
     let (number, version) = key.add_version(expected_last_version, cause, usage.as_ref(), material.clone(), at(ctx))?;
-    write_new_version(ctx, namespace, name, key, number, version);
+    write(ctx, namespace, name, key, Some((number, version)));
+    ctx.audit_count("version", u64::from(number));
     ctx.audit_text("cause", cause.as_str());
     audit_origin(ctx, material.origin);
     Ok(Reply::Version(number))
@@ -235,7 +236,8 @@ pub(crate) fn add_pre_active(
     checks::version_capacity(ctx.state, RotationCause::Operator, VERSIONS_MAX)?;
     checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
     let (number, version) = key.add_pre_active(expected_last_version, material.clone(), at(ctx))?;
-    write_new_version(ctx, namespace, name, key, number, version);
+    write(ctx, namespace, name, key, Some((number, version)));
+    ctx.audit_count("version", u64::from(number));
     ctx.audit_text("state", kms::VersionState::PreActive.as_str());
     audit_origin(ctx, material.origin);
     Ok(Reply::Version(number))
@@ -286,18 +288,6 @@ pub(crate) fn activate(
     Ok(Reply::Version(number))
 }
 
-fn write_new_version(
-    ctx: &mut ApplyContext<'_>,
-    namespace: &NamespaceName,
-    name: &KeyName,
-    key: Key,
-    number: u32,
-    version: KeyVersion,
-) {
-    write(ctx, namespace, name, key, Some((number, version)));
-    ctx.audit_count("version", u64::from(number));
-}
-
 pub(crate) fn set_enabled(
     ctx: &mut ApplyContext<'_>,
     namespace: &NamespaceName,
@@ -332,7 +322,7 @@ pub(crate) fn at(ctx: &ApplyContext<'_>) -> ChangeStamp {
 }
 
 pub(crate) fn min_periods(ctx: &ApplyContext<'_>, namespace: &NamespaceName) -> Result<MinPeriods, Refusal> {
-    let row = ctx.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
+    let row = ctx.state.find_namespace(namespace)?;
     Ok(row.settings.min_periods())
 }
 

@@ -100,13 +100,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &KeyCommand) -> Handler
         KeyCommand::ChangeKmip { namespace, name, change } => kmip::change(ctx, namespace, name, change),
         KeyCommand::Import { namespace, name, id, algorithm, settings, versions } => {
             let material = lifecycle::first_material(versions)?;
-            lifecycle::import(
-                ctx,
-                namespace,
-                name,
-                NewKey { id: *id, algorithm: *algorithm, settings, material },
-                versions,
-            )
+            let new = NewKey { id: *id, algorithm: *algorithm, settings, material };
+            lifecycle::import(ctx, namespace, name, new, versions)
         }
         KeyCommand::ImportVersions { namespace, name, versions } => {
             lifecycle::import_versions(ctx, namespace, name, versions)

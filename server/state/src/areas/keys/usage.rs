@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kms::VersionUsage;
-use types::{Action, KeyId, KeyName, NamespaceName, NodeId, Refusal, ResourceKind};
+use types::{Action, KeyId, KeyName, NamespaceName, NodeId};
 
 use super::activity;
 use super::lifecycle::{find_key, find_version};
@@ -78,9 +78,7 @@ pub(crate) fn lease(
     version: u32,
     min_block: kms::Usage,
 ) -> HandlerResult {
-    if ctx.state.node(node).is_none() {
-        return Err(Refusal::not_found(ResourceKind::Node, &node));
-    }
+    ctx.state.find_node(node)?;
     let key = find_key(ctx, namespace, name)?;
     ctx.state.check_usable(namespace)?;
     let row = find_version(ctx, &key, version)?;

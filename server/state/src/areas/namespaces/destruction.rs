@@ -5,7 +5,7 @@
 use kms::ScheduledDestruction;
 use kms::key::ChangeStamp;
 use types::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX};
-use types::{Cause, KeyId, Millis, NamespaceName, Reason, Refusal, ResourceKind, Scope, Time};
+use types::{Cause, KeyId, Millis, NamespaceName, Reason, Refusal, Scope, Time};
 
 use super::put;
 use crate::areas::checks;
@@ -24,7 +24,7 @@ pub(crate) fn destroy(
     urgent: bool,
     force: bool,
 ) -> HandlerResult {
-    let row = find_namespace(ctx, name)?;
+    let row = ctx.state.find_namespace(name)?.clone();
     let period = kms::destruction::waiting_period(waiting_period, row.settings.min_waiting_period)?;
     check_not_protected(ctx, name)?;
     ctx.audit_count("urgent", u64::from(urgent));
@@ -65,7 +65,7 @@ pub(crate) fn destroy(
 pub(crate) fn execute_due(ctx: &mut ApplyContext<'_>, name: &NamespaceName) -> HandlerResult {
     checks::no_clock_jump(ctx.state)?;
     ctx.state.check_not_quarantined(name)?;
-    let row = find_namespace(ctx, name)?;
+    let row = ctx.state.find_namespace(name)?.clone();
     check_not_protected(ctx, name)?;
     match row.lifecycle {
         NamespaceLifecycle::DestroyScheduled(scheduled) if scheduled.is_due(ctx.now) => {
@@ -79,7 +79,7 @@ pub(crate) fn execute_due(ctx: &mut ApplyContext<'_>, name: &NamespaceName) -> H
 
 /// Cancels a scheduled destruction, which makes the namespace usable again.
 pub(crate) fn restore(ctx: &mut ApplyContext<'_>, name: &NamespaceName) -> HandlerResult {
-    let row = find_namespace(ctx, name)?;
+    let row = ctx.state.find_namespace(name)?.clone();
     match row.lifecycle {
         NamespaceLifecycle::DestroyScheduled(_) => {
             put(ctx, name, Namespace { lifecycle: NamespaceLifecycle::Active, ..row });
@@ -101,7 +101,7 @@ fn execute(ctx: &mut ApplyContext<'_>, name: &NamespaceName, row: Namespace, urg
     put(ctx, name, Namespace { lifecycle, kek_wrapped: Vec::new(), previous_keks: Vec::new(), ..row });
     ctx.state.remove_policy_set(&Scope::Namespace(name.clone()));
     ctx.audit_count("keys", keys.all);
-    ctx.push_effect(Effect::NamespaceDestroyed(name.clone()));
+    ctx.effects.push(Effect::NamespaceDestroyed(name.clone()));
     erasure::begin_receipt(ctx, id, Vec::new(), urgent);
     pki::cleanup::close_namespace(ctx, name);
 }
@@ -130,10 +130,6 @@ impl State {
             }
         }
     }
-}
-
-fn find_namespace(ctx: &ApplyContext<'_>, name: &NamespaceName) -> Result<Namespace, Refusal> {
-    ctx.state.namespace(name).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))
 }
 
 /// Checks that the namespace has no legal hold and no key with deletion protection.

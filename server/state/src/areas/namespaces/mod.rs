@@ -4,7 +4,7 @@ pub(crate) mod destruction;
 mod path_prefixes;
 
 use types::limits::{NAMESPACES_MAX, ROTATION_PERIOD_MAX, ROTATION_PERIOD_MIN, SELECTORS_MAX, WAITING_PERIOD_MAX};
-use types::{Action, KeyId, NamespaceName, Reason, Refusal, ResourceKind};
+use types::{Action, KeyId, NamespaceName, Reason, Refusal};
 
 use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
@@ -16,34 +16,25 @@ use crate::model::{Namespace, NamespaceCommand, NamespaceSettings, Quarantine, R
 const SUFFIXES_MAX: usize = types::limits::DNS_NAMES_MAX;
 
 pub(crate) fn describe(command: &NamespaceCommand) -> Description<'_> {
-    match command {
-        NamespaceCommand::Create { name, .. } => {
-            Description::new(Action::CreateNamespace, target(name), Actor::Caller, Impact::GROWS)
-        }
+    let existing = |name| target(name).in_namespace(name);
+    let (action, target, actor, impact) = match command {
+        NamespaceCommand::Create { name, .. } => (Action::CreateNamespace, target(name), Actor::Caller, Impact::GROWS),
         // An update may remove a DNS suffix or deny a profile. It adds no row, and an admin must be able to lower a
         // rate limit on a nearly full disk.
         NamespaceCommand::Update { name, .. } => {
-            let target = target(name).in_namespace(name);
-            Description::new(Action::UpdateNamespace, target, Actor::Caller, Impact::REVOKES)
+            (Action::UpdateNamespace, existing(name), Actor::Caller, Impact::REVOKES)
         }
-        NamespaceCommand::Release { name } => {
-            let target = target(name).in_namespace(name);
-            Description::new(Action::ReleaseNamespace, target, Actor::Caller, Impact::NONE)
-        }
+        NamespaceCommand::Release { name } => (Action::ReleaseNamespace, existing(name), Actor::Caller, Impact::NONE),
         NamespaceCommand::Destroy { name, .. } => {
-            let target = target(name).in_namespace(name);
-            Description::new(Action::DestroyNamespace, target, Actor::Caller, Impact::REVOKES)
+            (Action::DestroyNamespace, existing(name), Actor::Caller, Impact::REVOKES)
         }
-        NamespaceCommand::Restore { name } => {
-            let target = target(name).in_namespace(name);
-            Description::new(Action::RestoreNamespace, target, Actor::Caller, Impact::NONE)
-        }
+        NamespaceCommand::Restore { name } => (Action::RestoreNamespace, existing(name), Actor::Caller, Impact::NONE),
         // Access was revoked when the destruction was scheduled.
         NamespaceCommand::ExecuteDestruction { name } => {
-            let target = Target::namespace(name);
-            Description::new(Action::DestroyNamespace, target, Actor::AnyNode, Impact::NONE)
+            (Action::DestroyNamespace, Target::namespace(name), Actor::AnyNode, Impact::NONE)
         }
-    }
+    };
+    Description::new(action, target, actor, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &NamespaceCommand) -> HandlerResult {
@@ -84,9 +75,7 @@ pub(crate) fn create(
 }
 
 pub(crate) fn update(ctx: &mut ApplyContext<'_>, name: &NamespaceName, settings: &NamespaceSettings) -> HandlerResult {
-    let Some(row) = ctx.state.namespace_table().get(name) else {
-        return Err(Refusal::not_found(ResourceKind::Namespace, name));
-    };
+    let row = ctx.state.find_namespace(name)?;
     ctx.state.check_not_destroyed(name)?;
     check_settings(settings)?;
     let old_values = values(&row.settings);
@@ -126,7 +115,7 @@ pub(crate) fn check_settings(settings: &NamespaceSettings) -> Result<(), Refusal
 
 /// Releases a namespace from restore quarantine.
 pub(crate) fn release(ctx: &mut ApplyContext<'_>, name: &NamespaceName) -> HandlerResult {
-    let row = ctx.state.namespace(name).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
+    let row = ctx.state.find_namespace(name)?.clone();
     let Some(Quarantine { reason, since, .. }) = ctx.state.quarantine(name).cloned() else {
         return refuse(Reason::PreconditionFailed, format!("namespace `{name}` is not in restore quarantine"));
     };

@@ -326,9 +326,6 @@ fn values(row: &CertificateIssuer) -> Values {
         .list("pending_version", row.pending().map(label))
         .list("active_version", row.active().map(label))
         .digest("certificate_sha256", chain.map(Chain::certificate).unwrap_or_default())
-        .digest(
-            "root_sha256",
-            chain.and_then(|chain| chain.certificates().last()).map(Vec::as_slice).unwrap_or_default(),
-        )
+        .digest("root_sha256", chain.map(Chain::root).unwrap_or_default())
         .list("not_after", chain.map(|chain| chain.not_after().to_rfc3339()))
 }

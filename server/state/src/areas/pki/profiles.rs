@@ -67,7 +67,7 @@ fn set(
     spec: &Profile,
 ) -> HandlerResult {
     let state = &*ctx.state;
-    state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
+    state.find_namespace(namespace)?;
     state.check_not_destroyed(namespace)?;
     state.find_certificate_issuer(issuer)?;
     spec.validate()?;

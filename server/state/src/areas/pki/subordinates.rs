@@ -11,10 +11,7 @@ use ca::pki::{CertificateName, Profile, SubordinateCa};
 use types::{CertificateIssuerName, CertificateProfileName, NamespaceName, Reason, Refusal};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::model::{
-    AuthorityCommand, CertificateCommand, CertificateProfile, Command, NamespaceCommand, NamespaceLifecycle,
-    NodeCommand,
-};
+use crate::model::{AuthorityCommand, CertificateCommand, CertificateProfile, Command, NamespaceCommand, NodeCommand};
 use crate::store::State;
 
 /// Runs the handler of `command`, and undoes its changes if it fails or creates a conflict.
@@ -124,9 +121,8 @@ impl State {
             return is_unfit.then(conflict).into_iter().collect();
         }
         let spec = &row.spec;
-        let live =
-            self.namespaces().filter(|(_, other)| !matches!(other.lifecycle, NamespaceLifecycle::Destroyed { .. }));
-        let suffixes = live.flat_map(|(_, other)| &other.settings.dns_suffixes).map(String::as_str);
+        let suffixes =
+            self.undestroyed_namespaces().flat_map(|(_, other)| &other.settings.dns_suffixes).map(String::as_str);
         let hosts = suffixes.chain(self.reserved_names()).chain(spec.dns_suffixes.iter().map(ca::DnsName::as_str));
         let hosts = hosts.filter_map(|host| CertificateName::parse(host.trim_matches(['[', ']'])).ok());
         let is_taken = |host: &CertificateName| self.check_names_owned(namespace, std::slice::from_ref(host)).is_err();

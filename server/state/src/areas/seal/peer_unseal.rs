@@ -1,10 +1,8 @@
 //! Handles peer unseal, in which the leader sends the root key to a restarted node (`docs/spec/seal.md`). This covers
 //! the cluster-wide setting, unseal grants, and the key transfer, which is committed before the key is sent.
 
-use std::collections::BTreeMap;
-
 use types::limits::{PEER_UNSEAL_COOLDOWN, PEER_UNSEAL_GRANT_TTL, PEER_UNSEAL_WINDOW};
-use types::{Action, Millis, NodeId, Principal, Reason, Refusal, ResourceKind, Revision, Time};
+use types::{Action, Millis, NodeId, Principal, Reason, Refusal, Revision, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
@@ -196,9 +194,7 @@ fn check_rate_limit(row: &PeerUnseal, node: NodeId, leader_time: Time) -> Result
 /// Cancels the unused unseal grants of an operator that lost its access.
 pub(crate) fn cancel_grants_by(ctx: &mut ApplyContext<'_>, operator: &Principal) {
     let dropped = remove_grants(ctx, |_, grant| grant.granted_by == *operator).len();
-    if dropped > 0 {
-        ctx.audit_count("grants_canceled", dropped as u64);
-    }
+    ctx.audit_nonzero("grants_canceled", dropped as u64);
 }
 
 /// Cancels the grant of a node that was unsealed or removed.
@@ -225,11 +221,9 @@ pub(crate) fn remove_grants(
         return Vec::new();
     }
     let mut row = row.clone();
-    let (removed, kept) = row.grants.into_iter().partition(|(node, grant)| matches(*node, grant));
-    let removed: BTreeMap<NodeId, UnsealGrant> = removed;
-    row.grants = kept;
+    let removed = row.grants.extract_if(.., |node, grant| matches(*node, grant)).map(|(_, grant)| grant).collect();
     put(ctx, row);
-    removed.into_values().collect()
+    removed
 }
 
 /// Disables peer unseal when a restore starts a new cluster generation. An admin must then enable it again.
@@ -250,14 +244,10 @@ fn check_enabled(row: &PeerUnseal) -> Result<(), Refusal> {
 }
 
 fn check_voter(state: &State, node: NodeId) -> Result<(), Refusal> {
-    match state.node(node) {
-        None => Err(Refusal::not_found(ResourceKind::Node, &node)),
-        Some(row) if !row.is_voter => refuse(
-            Reason::PermissionDenied,
-            format!("{node} is a learner: only voters can receive the root key from a peer"),
-        ),
-        Some(_) => Ok(()),
+    if state.find_node(node)?.is_voter {
+        return Ok(());
     }
+    refuse(Reason::PermissionDenied, format!("{node} is a learner: only voters can receive the root key from a peer"))
 }
 
 fn current(ctx: &ApplyContext<'_>) -> PeerUnseal {

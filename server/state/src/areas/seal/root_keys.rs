@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use types::{Action, NamespaceName, NodeId, Reason, Refusal, ResourceKind, RootId};
+use types::{Action, NamespaceName, NodeId, Reason, Refusal, RootId};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -18,20 +18,15 @@ pub(crate) fn describe(command: &RootKeyCommand) -> Description<'_> {
     let rotation = || Target::cluster().with_revision(|state| state.root_keys().map(|row| row.revision));
     let staged = |epoch: &u32| Target::named(format!("root-keys/{epoch}"));
     // The root key only wraps other keys, so none of these commands revokes access.
-    match command {
-        RootKeyCommand::Rotate { .. } => {
-            Description::new(Action::RotateRootKey, rotation(), Actor::Caller, Impact::NONE)
-        }
-        RootKeyCommand::CancelRotation => {
-            Description::new(Action::CancelRootKeyRotation, rotation(), Actor::Caller, Impact::NONE)
-        }
+    let (action, target, actor) = match command {
+        RootKeyCommand::Rotate { .. } => (Action::RotateRootKey, rotation(), Actor::Caller),
+        RootKeyCommand::CancelRotation => (Action::CancelRootKeyRotation, rotation(), Actor::Caller),
         RootKeyCommand::Stage { epoch, .. } | RootKeyCommand::Activate { epoch, .. } => {
-            Description::new(Action::AdvanceRootKey, staged(epoch), Actor::AnyNode, Impact::NONE)
+            (Action::AdvanceRootKey, staged(epoch), Actor::AnyNode)
         }
-        RootKeyCommand::Confirm { node, epoch, .. } => {
-            Description::new(Action::AdvanceRootKey, staged(epoch), Actor::Node(*node), Impact::NONE)
-        }
-    }
+        RootKeyCommand::Confirm { node, epoch, .. } => (Action::AdvanceRootKey, staged(epoch), Actor::Node(*node)),
+    };
+    Description::new(action, target, actor, Impact::NONE)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RootKeyCommand) -> HandlerResult {
@@ -166,9 +161,7 @@ fn stage(ctx: &mut ApplyContext<'_>, epoch: u32, id: RootId) -> HandlerResult {
 /// Records that a node has stored the staged key on disk.
 fn confirm(ctx: &mut ApplyContext<'_>, node: NodeId, epoch: u32, id: RootId) -> HandlerResult {
     let (row, mut staged) = find_staged_with_id(ctx, epoch, id)?;
-    if ctx.state.node(node).is_none() {
-        return Err(Refusal::not_found(ResourceKind::Node, &node));
-    }
+    ctx.state.find_node(node)?;
     staged.confirmed.insert(node);
     put(ctx, RootKeys { staged: Some(staged), ..row });
     ctx.audit_text("step", "confirmed");

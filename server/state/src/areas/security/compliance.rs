@@ -8,6 +8,7 @@ use types::detection::Alert;
 use types::limits::{ALERT_TEXT_BYTES_MAX, EXCEPTION_DURATION_MAX, EXCEPTION_RETENTION, EXCEPTIONS_MAX};
 use types::{Action, CheckName, ExceptionName, Reason, Refusal, ResourceKind};
 
+use super::detection::authored;
 use super::{findings, merging};
 use crate::areas::checks::{self, CLOCK_SLACK};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -104,8 +105,7 @@ fn create_exception(ctx: &mut ApplyContext<'_>, name: &ExceptionName, new: &Comp
         }
     }
     ctx.audit_changes(&Values::new(), &exception_values(new));
-    let row =
-        Authored { value: new.clone(), actor: ctx.actor.clone(), updated: ctx.leader_time, revision: ctx.revision };
+    let row = authored(ctx, new.clone());
     ctx.state.put_exception(name.clone(), row);
     Ok(Reply::Done)
 }

@@ -152,7 +152,7 @@ fn list_target(name: &IndicatorListName) -> Target<'_> {
         .with_revision(move |state| state.indicator_list(name).map(|row| row.revision))
 }
 
-fn authored<T>(ctx: &ApplyContext<'_>, value: T) -> Authored<T> {
+pub(super) fn authored<T>(ctx: &ApplyContext<'_>, value: T) -> Authored<T> {
     Authored { value, actor: ctx.actor.clone(), updated: ctx.leader_time, revision: ctx.revision }
 }
 

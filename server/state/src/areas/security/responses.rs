@@ -47,9 +47,7 @@ pub(crate) fn end_unenforced(ctx: &mut ApplyContext<'_>) {
 /// Undoes the responses to these findings that are still in effect.
 pub(crate) fn undo_all(ctx: &mut ApplyContext<'_>, ids: &[FindingId], reason: &str) {
     let count = ids.iter().filter(|id| undo(ctx, **id, reason).is_ok()).count();
-    if count > 0 {
-        ctx.audit_count("undone_responses", count as u64);
-    }
+    ctx.audit_nonzero("undone_responses", count as u64);
 }
 
 impl State {

@@ -33,10 +33,6 @@ impl AccessTokenIndex {
         }
         let Some(renewal) = row.renewal.filter(|_| row.is_evictable()) else { return };
         let position = (if row.revoked.is_some() { Time::EPOCH } else { renewal.last }, id);
-        if is_present {
-            self.renewable.add(&row.grant.principal, position);
-        } else {
-            self.renewable.remove(&row.grant.principal, position);
-        }
+        self.renewable.set(&row.grant.principal, position, is_present);
     }
 }

@@ -3,7 +3,7 @@
 use imbl::{OrdMap, OrdSet};
 use types::{Binding, NamespaceName, Time};
 
-use super::edit::{count, decrement, edit_set, increment, set_item};
+use super::edit::{count, edit_set, set_item};
 use super::memory::{MemoryIndex, budget_period_bytes};
 use crate::model::{BudgetAccount, BudgetPeriod};
 
@@ -36,10 +36,8 @@ impl BudgetIndex {
 
     pub(super) fn update_key(&mut self, namespace: &NamespaceName, old: Option<&kms::Key>, new: &kms::Key) {
         let has_budget = |key: &kms::Key| key.budget.or(key.shared_budget).is_some() && key.destroyed.is_none();
-        match (old.is_some_and(has_budget), has_budget(new)) {
-            (false, true) => increment(&mut self.keys, namespace),
-            (true, false) => decrement(&mut self.keys, namespace),
-            _ => {}
+        if old.is_some_and(has_budget) != has_budget(new) {
+            count(&mut self.keys, namespace, has_budget(new));
         }
     }
 

@@ -5,7 +5,7 @@ use ca::pki::RevocationReason;
 use imbl::{OrdMap, OrdSet};
 use types::{NamespaceName, Principal, SpkiHash, Time};
 
-use super::edit::{edit_set, set_item};
+use super::edit::{edit_set, set_item, set_total};
 use crate::model::Certificate;
 
 /// Certificates, ordered by the end of their validity.
@@ -50,10 +50,8 @@ impl CertificateIndex {
         }
         let resize = if is_present { usize::saturating_add } else { usize::saturating_sub };
         self.total_bytes = resize(self.total_bytes, row.der.len());
-        match resize(self.bytes.get(&row.namespace).copied().unwrap_or(0), row.der.len()) {
-            0 => self.bytes.remove(&row.namespace),
-            bytes => self.bytes.insert(row.namespace.clone(), bytes),
-        };
+        let bytes = resize(self.bytes_of(&row.namespace), row.der.len());
+        set_total(&mut self.bytes, &row.namespace, bytes);
         if let Some(requester) = &row.requester {
             let key = (row.namespace.clone(), requester.clone());
             let (count, bytes) = self.by_requester.get(&key).copied().unwrap_or_default();

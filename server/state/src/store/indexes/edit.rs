@@ -26,25 +26,26 @@ pub(in crate::store) fn set_item<T: Ord + Clone>(set: &mut OrdSet<T>, item: T, i
     }
 }
 
-/// Counts a row that is added or removed under `key`.
-pub(in crate::store) fn count<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K, is_present: bool) {
+/// Inserts or removes a key with its value.
+pub(in crate::store) fn set_pair<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: V, is_present: bool) {
     if is_present {
-        increment(counts, key);
+        map.insert(key, value);
     } else {
-        decrement(counts, key);
+        map.remove(&key);
     }
 }
 
-/// Increments the count for `key`.
-pub(in crate::store) fn increment<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K) {
-    let count = counts.get(key).copied().unwrap_or_default();
-    counts.insert(key.clone(), count.saturating_add(1));
+/// Counts a row that is added or removed under `key`.
+pub(in crate::store) fn count<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K, is_present: bool) {
+    let old = counts.get(key).copied().unwrap_or_default();
+    set_total(counts, key, if is_present { old.saturating_add(1) } else { old.saturating_sub(1) });
 }
 
-/// Decrements the count for `key`, and removes it at zero.
-pub(in crate::store) fn decrement<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K) {
-    match counts.get(key).copied() {
-        Some(count @ 2..) => drop(counts.insert(key.clone(), count - 1)),
-        _ => drop(counts.remove(key)),
+/// Stores the total for `key`, or removes it if it is zero.
+pub(super) fn set_total<K: Ord + Clone, V: Clone + Default + PartialEq>(totals: &mut OrdMap<K, V>, key: &K, total: V) {
+    if total == V::default() {
+        totals.remove(key);
+    } else {
+        totals.insert(key.clone(), total);
     }
 }

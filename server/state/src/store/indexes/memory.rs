@@ -5,6 +5,7 @@
 use imbl::OrdMap;
 use types::{Labels, NamespaceName};
 
+use super::edit::set_total;
 use crate::model::BudgetAccount;
 use crate::store::codec::encode;
 
@@ -36,10 +37,8 @@ impl MemoryIndex {
     /// Accounts for a row whose size changes from `old` to `new`. A missing row has size zero.
     pub(in crate::store) fn replace(&mut self, namespace: &NamespaceName, old: u64, new: u64) {
         self.total = self.total.saturating_add(new).saturating_sub(old);
-        match self.get(namespace).saturating_add(new).saturating_sub(old) {
-            0 => self.by_namespace.remove(namespace),
-            bytes => self.by_namespace.insert(namespace.clone(), bytes),
-        };
+        let bytes = self.get(namespace).saturating_add(new).saturating_sub(old);
+        set_total(&mut self.by_namespace, namespace, bytes);
     }
 }
 

@@ -26,15 +26,15 @@ use self::access_tokens::AccessTokenIndex;
 use self::budgets::BudgetIndex;
 use self::certificates::CertificateIndex;
 use self::dns_suffixes::SuffixIndex;
-use self::edit::{count, decrement, edit_set, increment, set_item};
+use self::edit::{count, edit_set, set_item, set_pair, set_total};
 use self::findings::FindingIndex;
 use self::memory::MemoryIndex;
 use self::request_shares::RequestShares;
 use self::scim::ScimIndex;
 use self::subjects::SubjectIndex;
 use crate::model::{
-    AcmeOrder, Agent, FindingId, Group, Horizon, IdempotencyRecord, LoginRole, NamespaceLifecycle, Response, RoleGrant,
-    Token,
+    AcmeOrder, Agent, FindingId, Group, Horizon, IdempotencyRecord, LoginRole, Namespace, NamespaceLifecycle, Response,
+    RoleGrant, Token,
 };
 
 /// The registration entries that have the same parent. The rows are shared with the table.
@@ -187,10 +187,8 @@ impl AcmeIndex {
         let (namespace, authorizations) = (&key.0, row.authorizations.len());
         let resize = if is_present { usize::saturating_add } else { usize::saturating_sub };
         self.authorization_count = resize(self.authorization_count, authorizations);
-        match resize(self.count_of(namespace), authorizations) {
-            0 => self.by_namespace.remove(namespace),
-            count => self.by_namespace.insert(namespace.clone(), count),
-        };
+        let total = resize(self.count_of(namespace), authorizations);
+        set_total(&mut self.by_namespace, namespace, total);
     }
 }
 
@@ -211,7 +209,7 @@ impl Indexes {
         if self.key_ids.insert(new.id, (namespace.clone(), name.clone())).is_none() {
             // An import writes the versions before their key.
             for _ in self.later_versions.range((new.id, 0_u32)..=(new.id, u32::MAX)) {
-                increment(&mut self.version_counts, namespace);
+                count(&mut self.version_counts, namespace, true);
             }
         }
         let (old_name, new_name) = (old.and_then(kms::Key::active_vault_name), new.active_vault_name());
@@ -220,7 +218,14 @@ impl Indexes {
             new_name.map(|name| self.vault_names.insert(name.clone(), new.id));
         }
         for (key, is_present) in [(old, false), (Some(new), true)] {
-            let Some((key, object)) = key.zip(key.and_then(kms::Key::live_kmip_object)) else { continue };
+            let Some(key) = key else { continue };
+            if let Some(scheduled) = key.scheduled_destruction {
+                set_item(&mut self.key_destructions, (scheduled.due, key.id), is_present);
+            }
+            if let Some(at) = key.destroyed {
+                set_item(&mut self.destroyed_keys, (at, key.id), is_present);
+            }
+            let Some(object) = key.live_kmip_object() else { continue };
             for term in object.search_terms(namespace) {
                 set_item(&mut self.kmip_terms, (term, object.created, key.id), is_present);
             }
@@ -231,20 +236,6 @@ impl Indexes {
                 was_due.map(|due| set.remove(&(due, name.clone())));
                 is_due.map(|due| set.insert((due, name.clone())));
             });
-        }
-        if let Some((scheduled, id)) =
-            old.and_then(|old| old.scheduled_destruction.map(|scheduled| (scheduled, old.id)))
-        {
-            self.key_destructions.remove(&(scheduled.due, id));
-        }
-        if let Some(scheduled) = new.scheduled_destruction {
-            self.key_destructions.insert((scheduled.due, new.id));
-        }
-        if let Some((at, id)) = old.and_then(|old| old.destroyed.map(|at| (at, old.id))) {
-            self.destroyed_keys.remove(&(at, id));
-        }
-        if let Some(at) = new.destroyed {
-            self.destroyed_keys.insert((at, new.id));
         }
         self.budgets.update_key(namespace, old, new);
         self.key_memory.replace(namespace, old.map_or(0, memory::key_bytes), memory::key_bytes(new));
@@ -258,12 +249,7 @@ impl Indexes {
         count.all = count.all.saturating_add(new_count.all).saturating_sub(old_count.all);
         count.protected = count.protected.saturating_add(new_count.protected).saturating_sub(old_count.protected);
         count.enabled = count.enabled.saturating_add(new_count.enabled).saturating_sub(old_count.enabled);
-        // Store no zero counts, so that a rebuilt index is identical.
-        if count == KeyCount::default() {
-            self.key_counts.remove(namespace);
-        } else {
-            self.key_counts.insert(namespace.clone(), count);
-        }
+        set_total(&mut self.key_counts, namespace, count);
     }
 
     /// Updates the indexes when the leased usage of a key's primary version, or the key's limits, change.
@@ -276,13 +262,7 @@ impl Indexes {
         let was_due = self.usage_rotations.get(namespace).is_some_and(|set| set.contains(name));
         let is_due = key.is_usage_rotation_due(usage) || key.is_compromise_rotation_due();
         if was_due != is_due {
-            edit_set(&mut self.usage_rotations, namespace, |set| {
-                if is_due {
-                    set.insert(name.clone())
-                } else {
-                    set.remove(name)
-                };
-            });
+            edit_set(&mut self.usage_rotations, namespace, |set| set_item(set, name.clone(), is_due));
         }
         match key.usage_level(usage) {
             UsageLevel::Low => self.usage_levels.remove(&key.id),
@@ -303,17 +283,13 @@ impl Indexes {
         new: Option<ScheduledDestruction>,
         is_undestroyed: bool,
     ) {
-        if !is_undestroyed {
-            if self.later_versions.remove(&(key, number)).is_some()
-                && let Some((namespace, _)) = self.key_ids.get(&key)
-            {
-                decrement(&mut self.version_counts, namespace);
-            }
-        } else if number > 1
-            && self.later_versions.insert((key, number)).is_none()
-            && let Some((namespace, _)) = self.key_ids.get(&key)
-        {
-            increment(&mut self.version_counts, namespace);
+        let has_changed = if is_undestroyed {
+            number > 1 && self.later_versions.insert((key, number)).is_none()
+        } else {
+            self.later_versions.remove(&(key, number)).is_some()
+        };
+        if has_changed && let Some((namespace, _)) = self.key_ids.get(&key) {
+            count(&mut self.version_counts, namespace, is_undestroyed);
         }
         if let Some(old) = old {
             self.version_destructions.remove(&(old.due, key, number));
@@ -325,18 +301,11 @@ impl Indexes {
         }
     }
 
-    /// Updates the indexes when a namespace's row is written.
-    pub(crate) fn update_namespace(
-        &mut self,
-        name: &NamespaceName,
-        old: Option<NamespaceLifecycle>,
-        new: NamespaceLifecycle,
-    ) {
-        if let Some(NamespaceLifecycle::DestroyScheduled(scheduled)) = old {
-            self.namespace_destructions.remove(&(scheduled.due, name.clone()));
-        }
-        if let NamespaceLifecycle::DestroyScheduled(scheduled) = new {
-            self.namespace_destructions.insert((scheduled.due, name.clone()));
+    /// Adds or removes a namespace's row.
+    pub(crate) fn set_namespace(&mut self, name: &NamespaceName, row: &Namespace, is_present: bool) {
+        self.dns_suffixes.set(name, row, is_present);
+        if let NamespaceLifecycle::DestroyScheduled(scheduled) = row.lifecycle {
+            set_item(&mut self.namespace_destructions, (scheduled.due, name.clone()), is_present);
         }
     }
 
@@ -378,11 +347,7 @@ impl Indexes {
         is_present: bool,
     ) {
         let (id, principal) = key;
-        if is_present {
-            self.request_shares.add(principal, (row.index, *id));
-        } else {
-            self.request_shares.remove(principal, (row.index, *id));
-        }
+        self.request_shares.set(principal, (row.index, *id), is_present);
         set_item(&mut self.request_order, (row.index, key.clone()), is_present);
     }
 
@@ -394,11 +359,7 @@ impl Indexes {
     /// Adds or removes a login role's row.
     pub(crate) fn set_login_role(&mut self, name: &LoginRoleName, row: &LoginRole, is_present: bool) {
         for selector in row.settings.selectors() {
-            if is_present {
-                self.login_role_selectors.insert(selector, name.clone());
-            } else {
-                self.login_role_selectors.remove(&selector);
-            }
+            set_pair(&mut self.login_role_selectors, selector, name.clone(), is_present);
         }
     }
 
@@ -421,43 +382,32 @@ impl Indexes {
 
     /// Adds or removes an agent's row.
     pub(crate) fn set_agent(&mut self, name: &AgentName, row: &Agent, is_present: bool) {
-        if row.revoked.is_some() && is_present {
-            self.revoked_agents.insert(name.clone(), row.revision);
-        } else if row.revoked.is_some() {
-            self.revoked_agents.remove(name);
+        if row.revoked.is_some() {
+            set_pair(&mut self.revoked_agents, name.clone(), row.revision, is_present);
         }
         if let Some(admission) = &row.admission {
             edit_set(&mut self.admitted_agents, &admission.attestor, |set| set_item(set, name.clone(), is_present));
         }
     }
 
-    pub(crate) fn add_entry(&mut self, namespace: &NamespaceName, name: &EntryName, entry: &Arc<ca::Entry>) {
+    /// Adds or removes a registration entry's row.
+    pub(crate) fn set_entry(&mut self, key: &(NamespaceName, EntryName), entry: &Arc<ca::Entry>, is_present: bool) {
+        let (namespace, name) = key;
         let siblings = self.entries_by_parent.entry(entry.parent().clone()).or_default();
-        siblings.insert((namespace.clone(), name.clone()), Arc::clone(entry));
-        if let Some(expires) = entry.spec().expires {
-            self.entry_expiries.insert((expires, namespace.clone(), name.clone()));
-        }
-        self.update_entry_bytes(namespace, entry, u64::saturating_add);
-        self.count_entry_id(namespace, entry, true);
-        increment(&mut self.entry_counts, namespace);
-        self.entry_memory.replace(namespace, 0, memory::entry_bytes(entry));
-        increment(&mut self.svid_ttls, &entry.spec().longest_ttl());
-    }
-
-    pub(crate) fn remove_entry(&mut self, namespace: &NamespaceName, name: &EntryName, entry: &ca::Entry) {
-        let siblings = self.entries_by_parent.entry(entry.parent().clone()).or_default();
-        siblings.remove(&(namespace.clone(), name.clone()));
+        set_pair(siblings, key.clone(), Arc::clone(entry), is_present);
         if siblings.is_empty() {
             self.entries_by_parent.remove(entry.parent());
         }
         if let Some(expires) = entry.spec().expires {
-            self.entry_expiries.remove(&(expires, namespace.clone(), name.clone()));
+            set_item(&mut self.entry_expiries, (expires, namespace.clone(), name.clone()), is_present);
         }
-        self.update_entry_bytes(namespace, entry, u64::saturating_sub);
-        self.count_entry_id(namespace, entry, false);
-        decrement(&mut self.entry_counts, namespace);
-        self.entry_memory.replace(namespace, memory::entry_bytes(entry), 0);
-        decrement(&mut self.svid_ttls, &entry.spec().longest_ttl());
+        self.update_entry_bytes(namespace, entry, if is_present { u64::saturating_add } else { u64::saturating_sub });
+        self.count_entry_id(namespace, entry, is_present);
+        count(&mut self.entry_counts, namespace, is_present);
+        let bytes = memory::entry_bytes(entry);
+        let (old, new) = if is_present { (0, bytes) } else { (bytes, 0) };
+        self.entry_memory.replace(namespace, old, new);
+        count(&mut self.svid_ttls, &entry.spec().longest_ttl(), is_present);
     }
 
     fn count_entry_id(&mut self, namespace: &NamespaceName, entry: &ca::Entry, is_present: bool) {
@@ -475,10 +425,8 @@ impl Indexes {
 
     fn update_entry_bytes(&mut self, namespace: &NamespaceName, entry: &ca::Entry, change: fn(u64, u64) -> u64) {
         let sizes = self.entry_bytes.entry(entry.parent().clone()).or_default();
-        match change(sizes.get(namespace).copied().unwrap_or_default(), entry.spec().delivered_bytes()) {
-            0 => sizes.remove(namespace),
-            bytes => sizes.insert(namespace.clone(), bytes),
-        };
+        let bytes = change(sizes.get(namespace).copied().unwrap_or_default(), entry.spec().delivered_bytes());
+        set_total(sizes, namespace, bytes);
         if sizes.is_empty() {
             self.entry_bytes.remove(entry.parent());
         }

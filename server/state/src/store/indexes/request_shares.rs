@@ -44,16 +44,14 @@ impl<Id: Copy + Ord> RequestShares<Id> {
         self.ids.len()
     }
 
-    /// Adds a request, unless it is already present.
-    pub(crate) fn add(&mut self, principal: &Principal, id: Id) {
-        if self.ids.insert((principal.clone(), Some(id))).is_none() {
-            self.set_count(principal, self.counts(principal).saturating_add(1));
-        }
-    }
-
-    /// Removes a request.
-    pub(crate) fn remove(&mut self, principal: &Principal, id: Id) {
-        if self.ids.remove(&(principal.clone(), Some(id))).is_some() {
+    /// Adds or removes a request. Repeating either has no effect.
+    pub(crate) fn set(&mut self, principal: &Principal, id: Id, is_present: bool) {
+        let key = (principal.clone(), Some(id));
+        if is_present {
+            if self.ids.insert(key).is_none() {
+                self.set_count(principal, self.counts(principal).saturating_add(1));
+            }
+        } else if self.ids.remove(&key).is_some() {
             self.set_count(principal, self.counts(principal).saturating_sub(1));
         }
     }

@@ -3,7 +3,7 @@
 use imbl::{OrdMap, OrdSet};
 use types::{IdentityProviderName, Principal};
 
-use super::edit::count;
+use super::edit::{count, set_item, set_total};
 use crate::model::{ScimAttribute, ScimGroup, ScimUser, Signals};
 
 /// Finds provisioned users and groups by the value of an attribute.
@@ -49,11 +49,9 @@ impl ScimIndex {
             self.set_value(key, attribute, value, is_present);
         }
         count(&mut self.user_counts, &key.0, is_present);
-        let (old, change) = (self.membership_counts.remove(&key.0).unwrap_or_default(), user.groups.len());
+        let (old, change) = (self.membership_counts.get(&key.0).copied().unwrap_or_default(), user.groups.len());
         let new = if is_present { old.saturating_add(change) } else { old.saturating_sub(change) };
-        if new > 0 {
-            self.membership_counts.insert(key.0.clone(), new);
-        }
+        set_total(&mut self.membership_counts, &key.0, new);
     }
 
     /// Adds or removes a group's row.
@@ -81,11 +79,7 @@ impl ScimIndex {
         is_present: bool,
     ) {
         let item = (provider.clone(), attribute, value.to_ascii_lowercase(), id.clone());
-        if is_present && !value.is_empty() {
-            self.values.insert(item);
-        } else {
-            self.values.remove(&item);
-        }
+        set_item(&mut self.values, item, is_present && !value.is_empty());
     }
 }
 

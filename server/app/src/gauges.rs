@@ -7,7 +7,7 @@ use std::time::Instant;
 use cluster_service::clones::CloneDetector;
 use kernel::common::clock::ClockReading;
 use kernel::common::health_metrics::Expiry;
-use kernel::common::metrics::Metrics;
+use kernel::common::metrics::{Metrics, set_gauge};
 use kernel::node::Node;
 use kernel::node::authority::active_authority;
 use kernel::node::disks::Disk;
@@ -33,14 +33,14 @@ pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
     health.damaged.set(i64::from(node.is_damaged()));
     health.set_time(node.now());
     let clones = unsealed.as_ref().map(|unsealed| unsealed.local::<CloneDetector>().clones(Instant::now()));
-    health.cloned_nodes.set(to_i64(clones.map_or(0, |clones| clones.len() as u64)));
-    health.resident_bytes.set(to_i64(resident_bytes().unwrap_or(0)));
+    set_gauge(&health.cloned_nodes, clones.map_or(0, |clones| clones.len() as u64));
+    set_gauge(&health.resident_bytes, resident_bytes().unwrap_or(0));
     let backup = &node.config.backup;
-    health.backup_interval.set(to_i64(backup.destination().map_or(0, |_| backup.interval.as_secs())));
+    set_gauge(&health.backup_interval, backup.destination().map_or(0, |_| backup.interval.as_secs()));
     // A file system that cannot be read counts as full.
     let disk = rustix::fs::statvfs(node.data_dir.path()).ok();
-    health.disk_available_bytes.set(to_i64(disk.as_ref().map_or(0, |fs| fs.f_bavail.saturating_mul(fs.f_frsize))));
-    health.disk_size_bytes.set(to_i64(disk.as_ref().map_or(0, |fs| fs.f_blocks.saturating_mul(fs.f_frsize))));
+    set_gauge(&health.disk_available_bytes, disk.as_ref().map_or(0, |fs| fs.f_bavail.saturating_mul(fs.f_frsize)));
+    set_gauge(&health.disk_size_bytes, disk.as_ref().map_or(0, |fs| fs.f_blocks.saturating_mul(fs.f_frsize)));
 
     let mut expiries = Vec::new();
     for (setting, at) in health.supplied_certificates.lock().iter() {
@@ -70,23 +70,23 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
     let (health, status) = (&metrics.health, unsealed.raft.status());
     let leader = unsealed.active_leader();
     metrics.leader.set(i64::from(unsealed.is_leader() && leader.is_some()));
-    metrics.applied.set(to_i64(status.applied.unwrap_or(0)));
+    set_gauge(&metrics.applied, status.applied.unwrap_or(0));
     metrics.lease.set(i64::from(unsealed.lease.check(ClockReading::now()).is_ok()));
-    metrics.audit_records.set(to_i64(unsealed.audit_head().size));
+    set_gauge(&metrics.audit_records, unsealed.audit_head().size);
     metrics.audit_sync_deferred.set(i64::from(state.defers_audit_sync()));
     let comparisons = state.hash_comparisons();
     let matching = comparisons.values().filter(|result| **result == state::Comparison::Equal).count();
-    metrics.state_hash_matching.set(to_i64(matching as u64));
-    metrics.state_hash_mismatched.set(to_i64((comparisons.len() - matching) as u64));
+    set_gauge(&metrics.state_hash_matching, matching as u64);
+    set_gauge(&metrics.state_hash_mismatched, (comparisons.len() - matching) as u64);
     health.has_leader.set(i64::from(leader.is_some()));
-    health.term.set(to_i64(status.term));
-    health.voters.set(to_i64(status.members.voters.len() as u64));
-    health.replication_lag.set(to_i64(status.lag.values().flatten().copied().max().unwrap_or(0)));
-    health.tenant_memory_bytes.set(to_i64(state.total_memory()));
+    set_gauge(&health.term, status.term);
+    set_gauge(&health.voters, status.members.voters.len() as u64);
+    set_gauge(&health.replication_lag, status.lag.values().flatten().copied().max().unwrap_or(0));
+    set_gauge(&health.tenant_memory_bytes, state.total_memory());
     health.tenant_memory_limit_bytes.set(i64::from(state.limits().memory_mib) << 20);
     health.clock_jump_unconfirmed.set(i64::from(state.unconfirmed_clock_jump().is_some()));
     let (namespaces, providers) = state.quarantine_counts();
-    health.restore_quarantined.set(to_i64((namespaces + providers) as u64));
+    set_gauge(&health.restore_quarantined, (namespaces + providers) as u64);
     health.recovery_unfinished.set(i64::from(state.unfinished_recovery().is_some()));
     health.external_sync_stopped.set(i64::from(state.external_sync_warning(effective_time(state)).is_some()));
     for (kind, count) in [
@@ -94,7 +94,7 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
         ("identity_provider", state.identity_providers().filter(|(_, row)| row.fetch_error.is_some()).count()),
         ("attestor", state.attestors().filter(|(_, row)| row.fetch_error.is_some()).count()),
     ] {
-        health.failing_fetches.get_or_create(&[("kind", kind)]).set(to_i64(count as u64));
+        set_gauge(&health.failing_fetches.get_or_create(&[("kind", kind)]), count as u64);
     }
 }
 
@@ -119,10 +119,6 @@ fn state_expiries(state: &State, node: NodeId, now: Time) -> impl Iterator<Item 
 fn resident_bytes() -> Option<u64> {
     let pages: u64 = std::fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()?;
     Some(pages.saturating_mul(rustix::param::page_size() as u64))
-}
-
-fn to_i64(value: u64) -> i64 {
-    i64::try_from(value).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

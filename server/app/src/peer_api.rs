@@ -37,6 +37,8 @@ use types::{Action, ClusterId, Millis, NodeId, Principal, Reason, Refusal, RootI
 /// A node must fetch the root key within this time after admission, or join again.
 const ROOT_KEY_RELEASE_WINDOW: Millis = Millis::from_hours(1);
 
+type RpcResult<T> = Result<Response<T>, Status>;
+
 /// This node's implementation of `MemberService`.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerService {
@@ -134,7 +136,7 @@ impl PeerService {
         let wire::FetchStagedRootKeyRequest { epoch, root_id, recipient_public_key: recipient, proof } =
             request.get_ref();
         let id = root_id.as_slice().try_into().map(RootId);
-        let id = id.map_err(|_| Refusal::new(Reason::InvalidArgument, "`root_id` has 16 bytes"))?;
+        let id = id.map_err(|_| Refusal::invalid("`root_id` has 16 bytes"))?;
         let staged =
             unsealed.state().staged_root().is_some_and(|staged| staged.epoch == *epoch && staged.id == Some(id));
         let active = unsealed.keyring.root(unsealed.state().root_epoch())?;
@@ -207,8 +209,7 @@ impl PeerService {
         self.node.unsealed().map_err(|_| no_leader())?;
         let (unsealed, peer_id) = self.authenticate_peer(&request)?;
         let wire::ProposeRequest { command, idempotency_key: request } = request.into_inner();
-        let undecodable =
-            |error| Refusal::new(Reason::InvalidArgument, format!("the command cannot be decoded: {error}"));
+        let undecodable = |error| Refusal::invalid(format!("the command cannot be decoded: {error}"));
         let command: Command = state::codec::decode_command(&command).map_err(undecodable)?;
         command.check_proposable_by(peer_id)?;
         let proposal = match command {
@@ -223,10 +224,50 @@ impl PeerService {
         Ok(wire::ProposeResponse { reply, index: applied.index })
     }
 
-    async fn handle_forward(
+    /// Stops serving because the leader is about to remove this node.
+    async fn handle_retire(
         &self,
-        request: Request<wire::ForwardRequest>,
-    ) -> Result<Response<wire::ForwardResponse>, Status> {
+        request: &Request<wire::DecommissionRequest>,
+    ) -> Result<wire::DecommissionResponse, Refusal> {
+        let (unsealed, caller) = self.authenticate_peer(request)?;
+        if unsealed.raft.leader() != Some(caller) {
+            return Err(Refusal::new(Reason::PermissionDenied, "only the leader may retire a node"));
+        }
+        decommission::retire(&self.node, &unsealed).await.map(|audit_size| wire::DecommissionResponse { audit_size })
+    }
+}
+
+/// Checks that a request is addressed to this node, and returns the sender ID that it claims.
+fn claimed_sender<T>(request: &Request<T>, cluster: ClusterId, own_id: NodeId) -> Result<NodeId, Refusal> {
+    raft::check_peer_headers(request, cluster, own_id)
+        .map_err(|status| Refusal::new(Reason::PermissionDenied, status.message().to_owned()))
+}
+
+fn unknown_peer() -> Refusal {
+    Refusal::new(Reason::PermissionDenied, "only nodes of this cluster may call this method")
+}
+
+fn into_response<T>(result: Result<T, Refusal>) -> RpcResult<T> {
+    result.map(Response::new).map_err(|refusal| status(&refusal))
+}
+
+#[tonic::async_trait]
+impl MemberService for PeerService {
+    type ForwardStreamStream = BoxStream<'static, Result<wire::ForwardResponse, Status>>;
+
+    async fn hello(&self, request: Request<wire::HelloRequest>) -> RpcResult<wire::HelloResponse> {
+        into_response(self.handle_hello(&request))
+    }
+
+    async fn list_members(&self, request: Request<wire::ListMembersRequest>) -> RpcResult<wire::ListMembersResponse> {
+        let (unsealed, peer_id) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
+        let wire::ListMembersRequest { peer_address, instance } = request.get_ref();
+        unsealed.local::<CloneDetector>().observe(peer_id, *instance, peer_address, Instant::now());
+        peer_discovery::update_peer_address(&unsealed, peer_id, peer_address);
+        Ok(peer_discovery::list_members_response(&self.node, &unsealed, peer_id))
+    }
+
+    async fn forward(&self, request: Request<wire::ForwardRequest>) -> RpcResult<wire::ForwardResponse> {
         // This status has no Chancery reason, which tells the forwarding node to look for the leader and retry.
         let not_leader = || Status::unavailable("this node is not the leader");
         self.node.unsealed().map_err(|_| not_leader())?;
@@ -257,61 +298,7 @@ impl PeerService {
         }
     }
 
-    /// Stops serving because the leader is about to remove this node.
-    async fn handle_retire(
-        &self,
-        request: &Request<wire::DecommissionRequest>,
-    ) -> Result<wire::DecommissionResponse, Refusal> {
-        let (unsealed, caller) = self.authenticate_peer(request)?;
-        if unsealed.raft.leader() != Some(caller) {
-            return Err(Refusal::new(Reason::PermissionDenied, "only the leader may retire a node"));
-        }
-        decommission::retire(&self.node, &unsealed).await.map(|audit_size| wire::DecommissionResponse { audit_size })
-    }
-}
-
-/// Checks that a request is addressed to this node, and returns the sender ID that it claims.
-fn claimed_sender<T>(request: &Request<T>, cluster: ClusterId, own_id: NodeId) -> Result<NodeId, Refusal> {
-    raft::check_peer_headers(request, cluster, own_id)
-        .map_err(|status| Refusal::new(Reason::PermissionDenied, status.message().to_owned()))
-}
-
-fn unknown_peer() -> Refusal {
-    Refusal::new(Reason::PermissionDenied, "only nodes of this cluster may call this method")
-}
-
-fn into_response<T>(result: Result<T, Refusal>) -> Result<Response<T>, Status> {
-    result.map(Response::new).map_err(|refusal| status(&refusal))
-}
-
-#[tonic::async_trait]
-impl MemberService for PeerService {
-    type ForwardStreamStream = BoxStream<'static, Result<wire::ForwardResponse, Status>>;
-
-    async fn hello(&self, request: Request<wire::HelloRequest>) -> Result<Response<wire::HelloResponse>, Status> {
-        into_response(self.handle_hello(&request))
-    }
-
-    async fn list_members(
-        &self,
-        request: Request<wire::ListMembersRequest>,
-    ) -> Result<Response<wire::ListMembersResponse>, Status> {
-        let caller = self.authenticate_peer(&request).map_err(|refusal| status(&refusal));
-        let (unsealed, peer_id) = caller?;
-        let wire::ListMembersRequest { peer_address, instance } = request.get_ref();
-        unsealed.local::<CloneDetector>().observe(peer_id, *instance, peer_address, Instant::now());
-        peer_discovery::update_peer_address(&unsealed, peer_id, peer_address);
-        Ok(peer_discovery::list_members_response(&self.node, &unsealed, peer_id))
-    }
-
-    async fn forward(&self, request: Request<wire::ForwardRequest>) -> Result<Response<wire::ForwardResponse>, Status> {
-        self.handle_forward(request).await
-    }
-
-    async fn forward_stream(
-        &self,
-        request: Request<wire::ForwardRequest>,
-    ) -> Result<Response<Self::ForwardStreamStream>, Status> {
+    async fn forward_stream(&self, request: Request<wire::ForwardRequest>) -> RpcResult<Self::ForwardStreamStream> {
         self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         let request = request.into_inner();
         let unknown = || status(&Refusal::new(Reason::Unimplemented, "this node does not support the relayed call"));
@@ -327,56 +314,44 @@ impl MemberService for PeerService {
     async fn fetch_initial_root_key(
         &self,
         request: Request<wire::FetchInitialRootKeyRequest>,
-    ) -> Result<Response<wire::FetchInitialRootKeyResponse>, Status> {
+    ) -> RpcResult<wire::FetchInitialRootKeyResponse> {
         into_response(self.handle_release_root(&request).await)
     }
 
     async fn fetch_staged_root_key(
         &self,
         request: Request<wire::FetchStagedRootKeyRequest>,
-    ) -> Result<Response<wire::FetchStagedRootKeyResponse>, Status> {
+    ) -> RpcResult<wire::FetchStagedRootKeyResponse> {
         into_response(self.handle_fetch_root(&request).await)
     }
 
-    async fn unseal_peer(
-        &self,
-        request: Request<wire::UnsealPeerRequest>,
-    ) -> Result<Response<wire::UnsealPeerResponse>, Status> {
+    async fn unseal_peer(&self, request: Request<wire::UnsealPeerRequest>) -> RpcResult<wire::UnsealPeerResponse> {
         into_response(self.handle_unseal_peer(&request).await)
     }
 
-    async fn renew_lease(
-        &self,
-        request: Request<wire::RenewLeaseRequest>,
-    ) -> Result<Response<wire::RenewLeaseResponse>, Status> {
+    async fn renew_lease(&self, request: Request<wire::RenewLeaseRequest>) -> RpcResult<wire::RenewLeaseResponse> {
         into_response(self.handle_renew_lease(&request).await)
     }
 
     async fn await_applied(
         &self,
         request: Request<wire::AwaitAppliedRequest>,
-    ) -> Result<Response<wire::AwaitAppliedResponse>, Status> {
+    ) -> RpcResult<wire::AwaitAppliedResponse> {
         into_response(self.handle_await_applied(&request).await)
     }
 
-    async fn find_agent(
-        &self,
-        request: Request<wire::FindAgentRequest>,
-    ) -> Result<Response<wire::FindAgentResponse>, Status> {
+    async fn find_agent(&self, request: Request<wire::FindAgentRequest>) -> RpcResult<wire::FindAgentResponse> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         let key = request.get_ref().spki_sha256.as_slice().try_into().map(types::SpkiHash);
-        let key = key.map_err(|_| Refusal::new(Reason::InvalidArgument, "`spki_sha256` must have 32 bytes"));
-        into_response(
-            key.map(|key| wire::FindAgentResponse {
-                connected: unsealed.local::<Arc<ConnectedAgents>>().contains(key),
-            }),
-        )
+        let key = key.map_err(|_| Refusal::invalid("`spki_sha256` must have 32 bytes"));
+        let agents = unsealed.local::<Arc<ConnectedAgents>>();
+        into_response(key.map(|key| wire::FindAgentResponse { connected: agents.contains(key) }))
     }
 
     async fn list_mesh_agents(
         &self,
         request: Request<wire::ListMeshAgentsRequest>,
-    ) -> Result<Response<wire::ListMeshAgentsResponse>, Status> {
+    ) -> RpcResult<wire::ListMeshAgentsResponse> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         Ok(Response::new(wire::ListMeshAgentsResponse {
             agents: unsealed.local::<MeshAgents>().to_wire(&unsealed.state()),
@@ -386,7 +361,7 @@ impl MemberService for PeerService {
     async fn refresh_identity_provider_keys(
         &self,
         request: Request<wire::RefreshIdentityProviderKeysRequest>,
-    ) -> Result<Response<wire::RefreshIdentityProviderKeysResponse>, Status> {
+    ) -> RpcResult<wire::RefreshIdentityProviderKeysResponse> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         let name = types::IdentityProviderName::parse(&request.get_ref().provider).ok();
         if let Some(name) = name.filter(|name| unsealed.state().identity_provider(name).is_some()) {
@@ -398,7 +373,7 @@ impl MemberService for PeerService {
     async fn fetch_audit_leaves(
         &self,
         request: Request<wire::FetchAuditLeavesRequest>,
-    ) -> Result<Response<wire::FetchAuditLeavesResponse>, Status> {
+    ) -> RpcResult<wire::FetchAuditLeavesResponse> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         into_response(audit_logs::serve_leaves(&unsealed, request.get_ref()).await)
     }
@@ -406,7 +381,7 @@ impl MemberService for PeerService {
     async fn list_audit_ranges(
         &self,
         request: Request<wire::ListAuditRangesRequest>,
-    ) -> Result<Response<wire::ListAuditRangesResponse>, Status> {
+    ) -> RpcResult<wire::ListAuditRangesResponse> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         into_response(audit_logs::stored_ranges(&unsealed, &request.get_ref().log).await)
     }
@@ -414,7 +389,7 @@ impl MemberService for PeerService {
     async fn get_audit_pressure(
         &self,
         request: Request<wire::GetAuditPressureRequest>,
-    ) -> Result<Response<wire::GetAuditPressureResponse>, Status> {
+    ) -> RpcResult<wire::GetAuditPressureResponse> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         let pressure = unsealed.local::<AuditLogs>().pressure.lock().clone();
         Ok(Response::new(pressure))
@@ -423,7 +398,7 @@ impl MemberService for PeerService {
     async fn commit_audit_head(
         &self,
         request: Request<wire::CommitAuditHeadRequest>,
-    ) -> Result<Response<wire::CommitAuditHeadResponse>, Status> {
+    ) -> RpcResult<wire::CommitAuditHeadResponse> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         into_response(audit_logs::commit_head(&unsealed).await.map(|()| wire::CommitAuditHeadResponse {}))
     }
@@ -431,22 +406,19 @@ impl MemberService for PeerService {
     async fn fetch_detector_checkpoint(
         &self,
         request: Request<wire::FetchDetectorCheckpointRequest>,
-    ) -> Result<Response<wire::FetchDetectorCheckpointResponse>, Status> {
+    ) -> RpcResult<wire::FetchDetectorCheckpointResponse> {
         self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         into_response(checkpoint::serve(&self.node.data_dir, request.get_ref()).await)
     }
 
-    async fn decommission(
-        &self,
-        request: Request<wire::DecommissionRequest>,
-    ) -> Result<Response<wire::DecommissionResponse>, Status> {
+    async fn decommission(&self, request: Request<wire::DecommissionRequest>) -> RpcResult<wire::DecommissionResponse> {
         into_response(self.handle_retire(&request).await)
     }
 
     async fn sign_node_svid(
         &self,
         request: Request<wire::SignNodeSvidRequest>,
-    ) -> Result<Response<wire::SignNodeSvidResponse>, Status> {
+    ) -> RpcResult<wire::SignNodeSvidResponse> {
         let (unsealed, caller) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         into_response(node_svid::sign(&unsealed, caller, request.get_ref()).await)
     }
@@ -454,12 +426,12 @@ impl MemberService for PeerService {
     async fn flush_activity(
         &self,
         request: Request<wire::FlushActivityRequest>,
-    ) -> Result<Response<wire::FlushActivityResponse>, Status> {
+    ) -> RpcResult<wire::FlushActivityResponse> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         into_response(key_activity::flush(&unsealed).await.map(|()| wire::FlushActivityResponse {}))
     }
 
-    async fn propose(&self, request: Request<wire::ProposeRequest>) -> Result<Response<wire::ProposeResponse>, Status> {
+    async fn propose(&self, request: Request<wire::ProposeRequest>) -> RpcResult<wire::ProposeResponse> {
         into_response(self.handle_propose(request).await)
     }
 }

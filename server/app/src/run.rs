@@ -110,10 +110,7 @@ async fn run_node(
     let api = frontend::bind("api", config.api.listen)?;
     let peer = frontend::bind("peer", config.peer.listen)?;
     let health = frontend::bind("health", config.health.listen)?;
-    let web = match config.web.listen {
-        Some(address) => Some(frontend::bind("web", address)?),
-        None => None,
-    };
+    let web = config.web.listen.map(|address| frontend::bind("web", address)).transpose()?;
     let console = config.console.listen.map(|address| frontend::bind("console", address)).transpose()?;
     let pki = config.pki_listen.map(|address| frontend::bind("pki", address)).transpose()?;
     let vault = config.vault_listen.map(|address| frontend::bind("vault", address)).transpose()?;
@@ -123,12 +120,11 @@ async fn run_node(
     config.console.listen = console.as_ref().map(TcpListener::local_addr).transpose()?;
     let api_address = advertised_address("api", config.api.advertise.as_ref(), &api)?;
     let peer_address = advertised_address("peer", config.peer.advertise.as_ref(), &peer)?;
-    let web_address = web.as_ref().map(TcpListener::local_addr).transpose()?;
     let addresses = serde_json::json!({
         "api": api_address,
         "peer": peer_address,
         "health": health.local_addr()?,
-        "web": web_address,
+        "web": web.as_ref().map(TcpListener::local_addr).transpose()?,
         "console": config.console.listen,
         "pki": pki.as_ref().map(TcpListener::local_addr).transpose()?,
         "vault": vault.as_ref().map(TcpListener::local_addr).transpose()?,

@@ -66,8 +66,9 @@ pub struct AuditConfig {
 
 impl AuditSettings {
     pub(crate) fn resolve(self, data_dir: &Path) -> Result<AuditConfig, String> {
-        let max_age = parse_duration("max_age", self.max_age.as_deref())?.unwrap_or(MAX_AGE_DEFAULT);
-        let min_age = parse_duration("min_age", self.min_age.as_deref())?.unwrap_or(MIN_AGE_DEFAULT.min(max_age));
+        let max_age = crate::parse_duration("max_age", self.max_age.as_deref())?.unwrap_or(MAX_AGE_DEFAULT);
+        let min_age =
+            crate::parse_duration("min_age", self.min_age.as_deref())?.unwrap_or(MIN_AGE_DEFAULT.min(max_age));
         if min_age > max_age || min_age < Millis::from_secs(1) {
             return Err(format!("`min_age` must be between 1s and `max_age` ({max_age})"));
         }
@@ -86,8 +87,4 @@ impl AuditSettings {
             sinks: crate::audit_sinks::resolve(self.sinks)?,
         })
     }
-}
-
-fn parse_duration(name: &str, text: Option<&str>) -> Result<Option<Millis>, String> {
-    text.map(str::parse).transpose().map_err(|error| format!("`{name}`: {error}"))
 }

@@ -49,9 +49,7 @@ impl ArchiveSettings {
     /// Validates the settings. Errors do not quote the URLs, which could contain credentials.
     pub(crate) fn resolve(self, data_dir: &Path) -> Result<ArchiveConfig, String> {
         let Self { url, endpoint, region, ca_file, interval } = self;
-        let interval = interval.as_deref().map(str::parse::<Millis>).transpose();
-        let interval = interval.map_err(|error| format!("`archive.interval`: {error}"))?;
-        let interval = interval.unwrap_or(INTERVAL_DEFAULT);
+        let interval = crate::parse_duration("archive.interval", interval.as_deref())?.unwrap_or(INTERVAL_DEFAULT);
         if interval < Millis::from_secs(1) {
             return Err("`archive.interval` must be at least 1s".to_owned());
         }

@@ -20,8 +20,7 @@ pub struct ComplianceSettings {
 impl ComplianceSettings {
     /// Returns the interval between assessments.
     pub(crate) fn resolve(self) -> Result<Duration, String> {
-        let parsed = self.every.map(|text| text.parse::<Millis>()).transpose();
-        let interval = parsed.map_err(|error| format!("`every`: {error}"))?.unwrap_or(INTERVAL_DEFAULT);
+        let interval = crate::parse_duration("every", self.every.as_deref())?.unwrap_or(INTERVAL_DEFAULT);
         if !(INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
             return Err(format!("`every` must be from {INTERVAL_MIN} to {INTERVAL_MAX}"));
         }

@@ -474,6 +474,10 @@ fn parse_site(name: String) -> Result<String, String> {
     Err(format!("`site` must be 1 to {SITE_NAME_BYTES_MAX} letters, digits and `-_.`, not `{name}`"))
 }
 
+fn parse_duration(name: &str, text: Option<&str>) -> Result<Option<Millis>, String> {
+    text.map(str::parse).transpose().map_err(|error| format!("`{name}`: {error}"))
+}
+
 fn parse_drain_period(text: String) -> Result<Millis, ConfigError> {
     let period = text.parse::<Millis>().ok().filter(|period| *period <= DRAIN_PERIOD_MAX);
     period.ok_or(ConfigError::DrainPeriod(text))

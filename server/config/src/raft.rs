@@ -43,8 +43,7 @@ impl RaftSettings {
 /// Parses a duration, given its minimum, default and maximum in milliseconds.
 fn parse(name: &str, text: Option<String>, bounds: [u64; 3]) -> Result<Duration, String> {
     let [min, default, max] = bounds.map(Millis);
-    let parsed = text.map(|text| text.parse::<Millis>()).transpose();
-    let value = parsed.map_err(|error| format!("`{name}`: {error}"))?.unwrap_or(default);
+    let value = crate::parse_duration(name, text.as_deref())?.unwrap_or(default);
     if !(min..=max).contains(&value) {
         return Err(format!("`{name}` must be from {min} to {max}"));
     }

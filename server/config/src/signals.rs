@@ -94,25 +94,13 @@ impl SignalSettings {
 
 impl PollSettings {
     fn resolve(self) -> Result<PollConfig, String> {
-        let Self {
-            identity_provider,
-            url,
-            interval,
-            ca_file,
-            token_file,
-            token_url,
-            client_id,
-            client_secret_file,
-            scope,
-        } = self;
-        let provider =
-            IdentityProviderName::parse(&identity_provider).map_err(|error| format!("`identity_provider`: {error}"))?;
-        let interval = interval.map(|text| text.parse::<Millis>()).transpose();
-        let interval = interval.map_err(|error| format!("`interval`: {error}"))?.unwrap_or(INTERVAL_DEFAULT);
+        let provider = IdentityProviderName::parse(&self.identity_provider)
+            .map_err(|error| format!("`identity_provider`: {error}"))?;
+        let interval = crate::parse_duration("interval", self.interval.as_deref())?.unwrap_or(INTERVAL_DEFAULT);
         if !(INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
             return Err(format!("`interval` must be between {INTERVAL_MIN} and {INTERVAL_MAX}"));
         }
-        let credentials = match (token_file, token_url, client_id, client_secret_file, scope) {
+        let credentials = match (self.token_file, self.token_url, self.client_id, self.client_secret_file, self.scope) {
             (Some(file), None, None, None, None) => PollCredentials::TokenFile(file),
             (None, Some(token_url), Some(id), Some(secret_file), scope) => {
                 PollCredentials::Client { token_url: parse_url("token_url", &token_url)?, id, secret_file, scope }
@@ -123,13 +111,13 @@ impl PollSettings {
                 return Err(advice.to_owned());
             }
         };
-        let url = parse_url("url", &url)?;
+        let url = parse_url("url", &self.url)?;
         let token_uses_tls =
             matches!(&credentials, PollCredentials::Client { token_url, .. } if token_url.scheme() == "https");
-        if ca_file.is_some() && url.scheme() != "https" && !token_uses_tls {
+        if self.ca_file.is_some() && url.scheme() != "https" && !token_uses_tls {
             return Err("`ca_file` needs an https URL".to_owned());
         }
-        Ok(PollConfig { provider, url, interval: interval.to_std(), ca_file, credentials })
+        Ok(PollConfig { provider, url, interval: interval.to_std(), ca_file: self.ca_file, credentials })
     }
 }
 

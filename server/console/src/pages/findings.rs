@@ -1,6 +1,7 @@
 //! The list of findings, and the page on which one is examined and resolved.
 
 use axum::response::Response;
+use futures::TryFutureExt as _;
 use proto::security::v1::{Chart, Finding, GetFindingRequest, Incident, ListFindingsRequest, ResolveFindingRequest};
 use types::Action;
 use types::detection::COMPLIANCE_RULE;
@@ -27,10 +28,7 @@ pub(crate) async fn list(context: Context) -> Response {
     let fetch = Listing::fetch(context, |page_token| {
         let parent = parent(&FINDINGS.namespace(context));
         let request = ListFindingsRequest { parent, page_size: PAGE_SIZE, page_token, filter: filter.clone() };
-        async move {
-            let list = context.call(request).await?;
-            Ok(Listing { items: list.findings, next: list.next_page_token })
-        }
+        context.call(request).map_ok(|list| Listing { items: list.findings, next: list.next_page_token })
     });
     let (switcher, listing) = futures::join!(FINDINGS.switcher(context, "All namespaces"), fetch);
     let empty = if state == "open" && severity.is_empty() && subject.is_empty() { none_open() } else { no_matches() };

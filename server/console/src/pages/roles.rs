@@ -1,6 +1,7 @@
 //! The list of role bindings, and the form that grants a role.
 
 use axum::response::Response;
+use futures::TryFutureExt as _;
 use proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest};
 use types::{Action, Role, Scope};
 
@@ -21,10 +22,7 @@ pub(crate) async fn list(context: Context) -> Response {
     let fetch = Listing::fetch(context, |page_token| {
         let filter = search_filter("principal", "", search);
         let request = ListBindingsRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter };
-        async move {
-            let list = context.call(request).await?;
-            Ok(Listing { items: list.bindings, next: list.next_page_token })
-        }
+        context.call(request).map_ok(|list| Listing { items: list.bindings, next: list.next_page_token })
     });
     let (switcher, listing) = futures::join!(ROLES.switcher(context, "All namespaces"), fetch);
     let none = || Part::empty("No roles granted here", "Cluster-wide roles also apply in this namespace.", "");
@@ -105,19 +103,16 @@ async fn submit(context: &Context, namespace: &str) -> Result<Binding, Failure> 
 fn table(context: &Context, bindings: &[Binding]) -> Part {
     let rows = bindings.iter().map(|binding| {
         let ids = [&binding.principal, &binding.role, &binding.scope].map(String::as_str);
+        let href = |page: &str| resources::href(Action::ListBindings, page, &ids);
         let may_revoke = context.access.allows(Action::RevokeRole, binding.scope.split('/').nth(1).unwrap_or_default())
             && context.access.session_allows_binding(&binding.role, &binding.scope);
         [
             Cell::name(&binding.principal).link(principal_href(context, &binding.principal)),
-            Cell::text(&binding.role).link(resources::href(Action::ListBindings, "view", &ids)),
+            Cell::text(&binding.role).link(href("view")),
             Cell::name(&binding.scope),
             Cell::time(binding.expire_time),
             Cell::text(budget(binding.budget)),
-            Cell::text(if may_revoke { "Revoke" } else { "" }).link(resources::href(
-                Action::ListBindings,
-                "revoke",
-                &ids,
-            )),
+            Cell::text(if may_revoke { "Revoke" } else { "" }).link(href("revoke")),
         ]
     });
     Part::table("Role bindings", ["Principal", "Role", "Scope", "Expires", "Budget", "Action"], rows)

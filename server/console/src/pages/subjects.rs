@@ -2,6 +2,7 @@
 //! passes through a browser.
 
 use axum::response::Response;
+use futures::TryFutureExt as _;
 use proto::kms::v1::{Hold, ListHoldsRequest, ListSubjectsRequest, ListSubjectsResponse, Subject};
 use types::Action;
 
@@ -55,10 +56,7 @@ async fn erasures(context: &Context, namespace: &str, erased_count: u64) -> Vec<
     let listing = Listing::fetch(context, |page_token| {
         let filter = "state = erased".to_owned();
         let request = ListSubjectsRequest { parent: parent(namespace), page_size: PAGE_SIZE, page_token, filter };
-        async move {
-            let list = context.call(request).await?;
-            Ok(Listing { items: list.subjects, next: list.next_page_token })
-        }
+        context.call(request).map_ok(|list| Listing { items: list.subjects, next: list.next_page_token })
     });
     let table = |subjects: &[Subject]| {
         let rows = subjects.iter().map(|row| [Cell::name(short_name(&row.name)), Cell::time(row.erase_time)]);

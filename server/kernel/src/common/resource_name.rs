@@ -4,19 +4,19 @@ use ca::{Parent, Serial};
 use types::name::NameError;
 use types::{
     AcmeAccountId, AcmeKeyId, AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName,
-    EntryName, GroupName, HoldName, IdentityProviderName, KeyName, NamespaceName, OperatorName, Reason, Refusal,
-    SpkiHash, SubjectHash,
+    EntryName, GroupName, HoldName, IdentityProviderName, KeyName, NamespaceName, OperatorName, Refusal, SpkiHash,
+    SubjectHash,
 };
 
 fn malformed(given: &str, shape: &str) -> Refusal {
     let given: String = given.chars().take(200).collect();
-    Refusal::new(Reason::InvalidArgument, format!("`{given}` is not a resource name of the form {shape}"))
+    Refusal::invalid(format!("`{given}` is not a resource name of the form {shape}"))
 }
 
 /// Converts a name validation error to an `InvalidArgument` refusal.
 #[must_use]
 pub fn invalid_name(error: NameError) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, error.to_string())
+    Refusal::invalid(error.to_string())
 }
 
 /// Parses `namespaces/{ns}`.
@@ -73,7 +73,7 @@ pub fn acme_account(name: &str) -> Result<(NamespaceName, AcmeAccountId), Refusa
 pub fn subject(name: &str) -> Result<(NamespaceName, SubjectHash), Refusal> {
     let parsed = parse_child(name, "subjects", "").ok().and_then(|(ns, hash)| Some((ns, SubjectHash::from_hex(hash)?)));
     let text = "a subject's name has the form namespaces/{namespace}/subjects/{hash}: get it from LookupSubjects";
-    parsed.ok_or_else(|| Refusal::new(Reason::InvalidArgument, text))
+    parsed.ok_or_else(|| Refusal::invalid(text))
 }
 
 /// Parses `namespaces/{ns}/holds/{hold}`.
@@ -190,9 +190,8 @@ pub fn certificate(name: &str) -> Result<(NamespaceName, Serial), Refusal> {
 /// # Errors
 /// Returns `InvalidArgument` unless it has 40 hexadecimal digits.
 pub fn serial(text: &str) -> Result<Serial, Refusal> {
-    Serial::from_hex(&text.replace(':', "").to_ascii_lowercase()).ok_or_else(|| {
-        Refusal::new(Reason::InvalidArgument, "the serial number of a certificate must be 40 hexadecimal digits")
-    })
+    Serial::from_hex(&text.replace(':', "").to_ascii_lowercase())
+        .ok_or_else(|| Refusal::invalid("the serial number of a certificate must be 40 hexadecimal digits"))
 }
 
 /// Parses `authorities/{id}`.
@@ -234,6 +233,8 @@ fn parse_child<'a>(name: &'a str, kind: &str, shape: &str) -> Result<(NamespaceN
 
 #[cfg(test)]
 mod tests {
+    use types::Reason;
+
     use super::*;
 
     #[test]

@@ -156,12 +156,8 @@ impl Keyring {
     /// Returns [`Reason::Internal`] if this node lacks that root key, because the seal used to unseal the node does not
     /// contain the key.
     pub fn root(&self, number: u32) -> Result<Arc<Root>, Refusal> {
-        self.epoch(number).map(|epoch| Arc::clone(&epoch.root))
-    }
-
-    fn epoch(&self, number: u32) -> Result<Arc<EpochKeys>, Refusal> {
         let roots = self.roots.read();
-        roots.get(&number).map(Arc::clone).ok_or_else(|| {
+        roots.get(&number).map(|epoch| Arc::clone(&epoch.root)).ok_or_else(|| {
             tracing::error!(epoch = number, "this node has no root key for the requested epoch");
             Refusal::new(Reason::Internal, format!("this node has no root key for epoch {number}"))
         })

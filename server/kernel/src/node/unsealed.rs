@@ -124,7 +124,8 @@ pub struct AppliedEntry {
 /// The reason why a change was not proposed, or its entry was not acknowledged.
 #[derive(Clone, Debug)]
 pub enum ProposalError {
-    /// This node is not the leader. The entry may still have been committed, which the new leader knows.
+    /// This node is not the leader, or cannot reach it. The entry may still have been committed, which the new leader
+    /// knows.
     NotLeader,
     /// Any other failure.
     Refused(Refusal),

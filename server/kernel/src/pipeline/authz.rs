@@ -58,12 +58,7 @@ pub(super) fn authorize_fallback(
     let accesses = vec![access];
     let (result, detail) = check_all(unsealed, state, caller, &accesses, false);
     if result.is_ok() {
-        caller.authorization = Authorization {
-            accesses: Some(Arc::new(accesses)),
-            detail,
-            is_delegated: false,
-            denied_step: OnceLock::new(),
-        };
+        caller.authorization = Authorization { accesses: Some(Arc::new(accesses)), detail, ..Authorization::default() };
     }
     result.is_ok()
 }

@@ -9,9 +9,7 @@ macro_rules! request_fields {
         }
     };
     (dry) => {
-        fn request_id(&mut self) -> &mut String {
-            &mut self.request_id
-        }
+        $crate::request_fields!();
 
         fn validate_only(&self) -> bool {
             self.validate_only

@@ -139,8 +139,7 @@ impl Operation {
             if !unsealed.is_leader() {
                 return Err(ProposalError::NotLeader);
             }
-            let message = self.mutation.ok_or_else(wrong_kind).and_then(|decode| decode(request));
-            let message = message?;
+            let message = self.mutation.ok_or_else(wrong_kind).and_then(|decode| decode(request))?;
             let caller = execution::authenticate_fresh(node, unsealed, &message, credentials).await;
             let caller = caller.inspect_err(|refusal| {
                 count_authn_failure(node, message.action(), credentials, message.jwt(), refusal)

@@ -3,7 +3,7 @@
 use proto::cluster::v1 as wire;
 use state::rows::PendingChange;
 use state::{ApprovalStep, State};
-use types::{Reason, Refusal, ResourceKind, Revision};
+use types::{Refusal, ResourceKind, Revision};
 
 use super::time::timestamp;
 
@@ -13,12 +13,10 @@ const SMALL_REQUEST_BYTES: usize = 2_048;
 /// Parses a resource name of the form `approvals/{n}`.
 ///
 /// # Errors
-/// Returns [`Reason::InvalidArgument`] for any other name.
+/// Returns `INVALID_ARGUMENT` for any other name.
 pub fn parse_name(name: &str) -> Result<Revision, Refusal> {
     let number = name.strip_prefix("approvals/").and_then(|number| number.parse().ok()).map(Revision);
-    number.ok_or_else(|| {
-        Refusal::new(Reason::InvalidArgument, format!("`{name}` is not a valid approval name: use approvals/NUMBER"))
-    })
+    number.ok_or_else(|| Refusal::invalid(format!("`{name}` is not a valid approval name: use approvals/NUMBER")))
 }
 
 /// Converts a step.

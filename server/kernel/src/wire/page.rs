@@ -4,7 +4,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use types::{Reason, Refusal, limits};
+use types::{Refusal, limits};
 
 /// Returns the requested page size, capped at the maximum. Zero selects the default.
 ///
@@ -14,7 +14,7 @@ pub fn size(requested: i32) -> Result<usize, Refusal> {
     match usize::try_from(requested) {
         Ok(0) => Ok(limits::PAGE_SIZE_DEFAULT),
         Ok(size) => Ok(size.min(limits::PAGE_SIZE_MAX)),
-        Err(_) => Err(Refusal::new(Reason::InvalidArgument, "`page_size` must not be negative")),
+        Err(_) => Err(Refusal::invalid("`page_size` must not be negative")),
     }
 }
 
@@ -27,12 +27,9 @@ pub fn parse_token<T>(token: &str, parse: impl Fn(&str) -> Option<T>) -> Result<
         return Ok(None);
     }
     let text = URL_SAFE_NO_PAD.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    text.and_then(|text| parse(&text)).map(Some).ok_or_else(|| {
-        Refusal::new(
-            Reason::InvalidArgument,
-            "`page_token` is invalid: use the `next_page_token` of a previous list call",
-        )
-    })
+    text.and_then(|text| parse(&text))
+        .map(Some)
+        .ok_or_else(|| Refusal::invalid("`page_token` is invalid: use the `next_page_token` of a previous list call"))
 }
 
 /// Returns the token for the page after `last`, or an empty string if there are no more pages.

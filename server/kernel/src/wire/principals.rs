@@ -2,7 +2,7 @@
 
 use proto::cluster::v1 as wire;
 use state::{State, rows};
-use types::{Binding, Millis, OperatorName, Principal, Reason, Refusal, limits};
+use types::{Binding, Millis, OperatorName, Principal, Refusal, limits};
 
 use super::budget::budget;
 use super::time::{parse_duration, timestamp};
@@ -53,9 +53,9 @@ pub fn parse_enrollment_ttl(ttl: Option<&prost_types::Duration>) -> Result<Milli
     match ttl.map(|ttl| parse_duration("ttl", ttl)).transpose()? {
         None => Ok(limits::ENROLLMENT_TTL_MAX),
         Some(ttl) if ttl > Millis::ZERO && ttl <= limits::ENROLLMENT_TTL_MAX => Ok(ttl),
-        Some(_) => Err(Refusal::new(
-            Reason::InvalidArgument,
-            format!("the enrollment `ttl` must be greater than zero and at most {}", limits::ENROLLMENT_TTL_MAX),
-        )),
+        Some(_) => Err(Refusal::invalid(format!(
+            "the enrollment `ttl` must be greater than zero and at most {}",
+            limits::ENROLLMENT_TTL_MAX
+        ))),
     }
 }

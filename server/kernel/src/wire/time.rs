@@ -1,6 +1,6 @@
 //! Converts `google.protobuf.Timestamp` and `Duration` to and from [`Time`] and [`Millis`].
 
-use types::{Millis, Reason, Refusal, Time};
+use types::{Millis, Refusal, Time};
 
 /// The end of the year 9999. Protobuf libraries reject later timestamps, so responses are clamped to it.
 const TIMESTAMP_SECONDS_MAX: i64 = 253_402_300_799;
@@ -28,7 +28,7 @@ pub fn duration(length: Millis) -> prost_types::Duration {
 /// # Errors
 /// Returns `InvalidArgument` if the duration is negative or overflows.
 pub fn parse_duration(field: &str, length: &prost_types::Duration) -> Result<Millis, Refusal> {
-    let invalid = || Refusal::new(Reason::InvalidArgument, format!("`{field}` must be a non-negative duration"));
+    let invalid = || Refusal::invalid(format!("`{field}` must be a non-negative duration"));
     let seconds = u64::try_from(length.seconds).map_err(|_| invalid())?;
     let nanos = u64::try_from(length.nanos).map_err(|_| invalid())?;
     seconds.checked_mul(1_000).and_then(|ms| ms.checked_add(nanos / 1_000_000)).map(Millis).ok_or_else(invalid)
@@ -40,10 +40,7 @@ pub fn parse_duration(field: &str, length: &prost_types::Duration) -> Result<Mil
 /// Returns `InvalidArgument` if the time is before the Unix epoch or after the year 9999.
 pub fn time(field: &str, time: &prost_types::Timestamp) -> Result<Time, Refusal> {
     if time.seconds > TIMESTAMP_SECONDS_MAX || time.nanos >= 1_000_000_000 {
-        return Err(Refusal::new(
-            Reason::InvalidArgument,
-            format!("`{field}` must be a valid time before the year 10000"),
-        ));
+        return Err(Refusal::invalid(format!("`{field}` must be a valid time before the year 10000")));
     }
     let length = prost_types::Duration { seconds: time.seconds, nanos: time.nanos };
     parse_duration(field, &length).map(|since_epoch| Time(since_epoch.0))

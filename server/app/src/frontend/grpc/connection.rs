@@ -20,7 +20,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kernel::node::drain::Drain;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -70,7 +70,7 @@ where
         let (shared, request) = (Arc::clone(&shared), Box::new(request));
         async move {
             Ok::<_, Infallible>(
-                shared.router.handle(request, || shared.poll_started().elapsed() < INLINE_TIME_MAX).await,
+                shared.router.handle(request, || shared.poll_started.lock().elapsed() < INLINE_TIME_MAX).await,
             )
         }
     });
@@ -88,7 +88,7 @@ where
     let mut closing = pin!(wait_to_close(&drain, &has_request).fuse());
     let mut idle = IdleTimer::new();
     let result = poll_until_idle(|cx| {
-        *shared.poll_started() = Instant::now();
+        *shared.poll_started.lock() = Instant::now();
         if closing.as_mut().poll(cx).is_ready() {
             http.as_mut().graceful_shutdown();
         }
@@ -136,12 +136,6 @@ fn poll_streams(streams: &mut FuturesUnordered<impl Future>, cx: &mut Context<'_
 struct ConnectionState {
     router: Arc<Router>,
     poll_started: Mutex<Instant>,
-}
-
-impl ConnectionState {
-    fn poll_started(&self) -> MutexGuard<'_, Instant> {
-        self.poll_started.lock()
-    }
 }
 
 /// An executor that collects the streams that hyper accepts, so that the connection task can poll them.

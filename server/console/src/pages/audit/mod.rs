@@ -20,13 +20,12 @@ const GAPS_SHOWN: usize = 5;
 /// Shows the search. It has no live updates, because each would add records to its own results.
 pub(crate) async fn search(context: Context) -> Response {
     let (switcher, results) = futures::join!(AUDIT.switcher(&context, "All namespaces"), results(&context));
-    let text = |name: &'static str, label: &'static str| Field::text(name, label, context.param(name));
     let outcomes = [("", "Any"), ("allow", "Allowed"), ("deny", "Denied"), ("fail", "Failed")];
     let form = Form::filters(AUDIT.path, "Search")
         .field(switcher)
         .field(Field::search("principal", "Principal", context.param("principal")).placeholder("operators/alice"))
-        .field(text("action", "Action").placeholder("Decrypt"))
-        .field(text("resource", "Resource").placeholder("namespaces/NAME/keys"))
+        .field(context.field("action", "Action").placeholder("Decrypt"))
+        .field(context.field("resource", "Resource").placeholder("namespaces/NAME/keys"))
         .field(Field::select("outcome", "Outcome", context.param("outcome"), &outcomes))
         .field(Field::time("from", "From (UTC)", context.param("from")))
         .field(Field::time("until", "Until (UTC)", context.param("until")));

@@ -6,6 +6,7 @@ pub(crate) mod issuers;
 pub(crate) mod profiles;
 
 use axum::response::Response;
+use futures::TryFutureExt as _;
 use proto::ca::v1::{Certificate, CertificateState, ListCertificatesRequest};
 use types::limits::CERTIFICATE_EXPIRY_WARNING;
 use types::{Action, Time};
@@ -32,10 +33,7 @@ pub(crate) async fn list(context: Context) -> Response {
             filter: filter(search, show, now),
             expires_within: CERTIFICATE_EXPIRY_WARNING.to_std().try_into().ok().filter(|_| show == "expiring"),
         };
-        async move {
-            let list = context.call(request).await?;
-            Ok(Listing { items: list.certificates, next: list.next_page_token })
-        }
+        context.call(request).map_ok(|list| Listing { items: list.certificates, next: list.next_page_token })
     });
     let (switcher, listing) = futures::join!(CERTIFICATES.switcher(context, ""), fetch);
     let is_unfiltered = search.is_empty() && show.is_empty();

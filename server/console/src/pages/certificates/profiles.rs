@@ -1,6 +1,7 @@
 //! A namespace's certificate profiles.
 
 use axum::response::Response;
+use futures::TryFutureExt as _;
 use proto::ca::v1::{ListCertificateProfilesRequest, PkiProfile};
 use types::Action;
 
@@ -17,10 +18,7 @@ pub(crate) async fn list(context: Context) -> Response {
     let fetch = Listing::fetch(context, |page_token| {
         let (parent, filter) = (parent(&namespace), String::new());
         let request = ListCertificateProfilesRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-        async move {
-            let list = context.call(request).await?;
-            Ok(Listing { items: list.profiles, next: list.next_page_token })
-        }
+        context.call(request).map_ok(|list| Listing { items: list.profiles, next: list.next_page_token })
     });
     let (switcher, listing) = futures::join!(CERTIFICATES.switcher(context, ""), fetch);
     let command = format!("chancery ca profile create web --issuer ISSUER --dns-suffix SUFFIX --namespace {namespace}");

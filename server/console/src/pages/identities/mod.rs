@@ -4,6 +4,7 @@ pub(crate) mod register;
 pub(crate) mod workload;
 
 use axum::response::Response;
+use futures::TryFutureExt as _;
 use proto::ca::v1::{
     Agent, Entry, EntryState, ListAgentsRequest, ListEntriesRequest, ListRevocationsRequest, Revocation,
 };
@@ -23,10 +24,7 @@ pub(crate) async fn list_entries(context: Context) -> Response {
     let fetch = Listing::fetch(context, |page_token| {
         let filter = search_filter("spiffe_id", "", search);
         let request = ListEntriesRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter };
-        async move {
-            let list = context.call(request).await?;
-            Ok(Listing { items: list.entries, next: list.next_page_token })
-        }
+        context.call(request).map_ok(|list| Listing { items: list.entries, next: list.next_page_token })
     });
     let (switcher, listing, revocations, prefixes) = futures::join!(
         IDENTITIES.switcher(context, ""),
@@ -62,10 +60,7 @@ pub(crate) async fn list_agents(context: Context) -> Response {
     let fetch = Listing::fetch(context, |page_token| {
         let filter = search_filter("name", "agents/", search);
         let request = ListAgentsRequest { page_size: PAGE_SIZE, page_token, filter };
-        async move {
-            let list = context.call(request).await?;
-            Ok(Listing { items: list.agents, next: list.next_page_token })
-        }
+        context.call(request).map_ok(|list| Listing { items: list.agents, next: list.next_page_token })
     });
     let empty = if search.is_empty() {
         let command = "chancery cluster token create --for agent --agent web-1 --out web-1.token";

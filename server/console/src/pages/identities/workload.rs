@@ -277,10 +277,8 @@ impl<'a> Workload<'a> {
             return Ok(Vec::new());
         }
         let listing = Listing::fetch_all(|page_token| async move {
-            let (parent, filter) = (
-                parent(self.scope(Action::ListResponses)),
-                format!("state = active AND subject = {}", quote(&self.id)),
-            );
+            let parent = parent(self.scope(Action::ListResponses));
+            let filter = format!("state = active AND subject = {}", quote(&self.id));
             let request = ListResponsesRequest { parent, page_size: 1_000, page_token, filter };
             let list = self.context.call(request).await?;
             Ok(Listing { items: list.responses, next: list.next_page_token })

@@ -5,6 +5,7 @@ pub(crate) mod detail;
 pub(crate) mod trial;
 
 use axum::response::Response;
+use futures::TryFutureExt as _;
 use proto::kms::v1::{Algorithm, Key, ListKeysRequest, VersionState};
 use types::{Action, KeyName};
 
@@ -23,10 +24,7 @@ pub(crate) async fn list(context: Context) -> Response {
             filter = format!("{filter} OR kmip.names:{0} OR kmip.identifier = {0}", quote(search));
         }
         let request = ListKeysRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter };
-        async move {
-            let list = context.call(request).await?;
-            Ok(Listing { items: list.keys, next: list.next_page_token })
-        }
+        context.call(request).map_ok(|list| Listing { items: list.keys, next: list.next_page_token })
     });
     let (switcher, listing) = futures::join!(KEYS.switcher(context, ""), fetch);
     let empty = if search.is_empty() {

@@ -3,6 +3,7 @@
 use types::shell::shell_quote;
 
 /// A form. The names of the fields must be unique within the page.
+#[derive(Default)]
 pub(crate) struct Form {
     pub(crate) method: &'static str,
     pub(crate) action: String,
@@ -27,12 +28,9 @@ impl Form {
             method: "post",
             action: action.to_owned(),
             class: "stacked",
-            hidden: Vec::new(),
-            fields: Vec::new(),
             submit: submit.to_owned(),
             submit_class: "button primary",
-            cancel: String::new(),
-            command: String::new(),
+            ..Self::default()
         }
     }
 

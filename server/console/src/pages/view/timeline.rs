@@ -13,6 +13,7 @@ const HEIGHT_MIN: u128 = 2;
 const COLUMN_SHARE: f64 = 0.76;
 
 /// A chart whose vertical positions are in pixels above the time axis, and whose horizontal ones are in percent.
+#[derive(Default)]
 pub(crate) struct Timeline {
     /// The accessible name.
     pub(crate) label: String,
@@ -112,16 +113,12 @@ impl Timeline {
             TimelineColumn { x: format!("{:.2}", (index as f64 + (1.0 - COLUMN_SHARE) / 2.0) * pitch), bars, tooltip }
         });
         Self {
-            label: String::new(),
             height: HEIGHT,
             levels: (0..=2_u128).map(|step| (step * HEIGHT / 2, abbreviate(step * half))).collect(),
             usual: usual.map(|usual| (height_of(usual), grouped(usual))),
-            start: String::new(),
-            middle: String::new(),
-            end: String::new(),
             column_width: format!("{:.2}", pitch * COLUMN_SHARE),
             columns: columns.collect(),
-            legend: Vec::new(),
+            ..Self::default()
         }
     }
 }

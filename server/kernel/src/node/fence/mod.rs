@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use proto::member::v1::{AwaitAppliedRequest, RenewLeaseRequest};
 pub(crate) use table::{GrantId, LeaseTable};
 use tokio::time::Instant;
@@ -102,7 +102,7 @@ impl UnsealedNode {
 
     /// Ensures that there is a lease table for `min_term` or a later term.
     async fn ensure_lease_table(&self, min_term: u64, deadline: Instant) -> Result<(), raft::ReadError> {
-        if self.lease_table_term() >= Some(min_term) {
+        if self.with_leases(|table| table.term()) >= Some(min_term) {
             return Ok(());
         }
         // Once leadership is confirmed, our state includes every lease duration setting that an earlier leader could
@@ -115,7 +115,7 @@ impl UnsealedNode {
         let departed = state.removed_nodes().map(|(id, _)| id);
         let nodes = state.nodes().map(|(id, _)| id).chain(members.all.keys().copied()).chain(departed);
         let others = nodes.filter(|id| *id != self.node);
-        let mut table = self.fences.table();
+        let mut table = self.fences.table.lock();
         if table.as_ref().is_none_or(|table| table.term() < term) {
             *table = Some(LeaseTable::after_election(term, elected, others, state.longest_lease().to_std()));
         }
@@ -142,7 +142,7 @@ impl UnsealedNode {
             let text = "this node must apply a change that is still propagating before it can renew its lease";
             return Err(Refusal::new(Reason::PropagationPending, text));
         }
-        let mut table = self.fences.table();
+        let mut table = self.fences.table.lock();
         // Check for removal under the lease table lock. Otherwise a node removed in the meantime could get a lease that
         // the fence for its removal does not wait for.
         if self.state().node(node).is_none() {
@@ -167,7 +167,7 @@ impl UnsealedNode {
         self.state().settings().previous_lease?;
         let term = self.current_table_term().await?;
         let now = ClockReading::now();
-        let table = self.fences.table();
+        let table = self.fences.table.lock();
         let settings = self.state().settings();
         settings.previous_lease?;
         let table = table.as_ref().filter(|table| table.term() == term)?;
@@ -273,21 +273,13 @@ impl UnsealedNode {
         self.with_leases(|table| table.is_applied(node, index)).unwrap_or(false)
     }
 
-    fn lease_table_term(&self) -> Option<u64> {
-        self.with_leases(|table| table.term())
-    }
-
     /// Runs `work` on the lease table. Returns `None` if this node has not yet built one as the leader.
     fn with_leases<T>(&self, work: impl FnOnce(&mut LeaseTable) -> T) -> Option<T> {
-        self.fences.table().as_mut().map(work)
+        self.fences.table.lock().as_mut().map(work)
     }
 }
 
 impl LeaseTracker {
-    fn table(&self) -> MutexGuard<'_, Option<LeaseTable>> {
-        self.table.lock()
-    }
-
     /// Returns the lock that serializes polls of `node`.
     fn poll_lock(&self, node: NodeId) -> Arc<tokio::sync::Mutex<()>> {
         let mut poll_locks = self.poll_locks.lock();

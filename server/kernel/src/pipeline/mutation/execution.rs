@@ -83,21 +83,20 @@ pub(in crate::pipeline) async fn execute_on_leader(
 ) -> Result<Response<Vec<u8>>, Refusal> {
     let started = Instant::now();
     loop {
-        let last_error = if unsealed.is_leader() {
-            match execute(node, unsealed, message.clone(), caller.clone()).await {
-                Ok((response, index)) => return Ok(mutation_response(unsealed, response, index)),
-                Err(ProposalError::Refused(refusal)) => return Err(refusal),
-                Err(ProposalError::NotLeader) => no_leader(),
-            }
+        let result = if unsealed.is_leader() {
+            execute(node, unsealed, message.clone(), caller.clone()).await
         } else {
-            match forward(unsealed, message, &caller.credentials()).await {
-                Ok((response, index)) => return Ok(mutation_response(unsealed, response, index)),
-                Err(ForwardError::Refused(refusal)) => return Err(refusal),
-                Err(ForwardError::OutcomeUnknown(refusal)) => refusal,
-            }
+            forward(unsealed, message, &caller.credentials()).await
         };
+        match result {
+            Ok((response, index)) => return Ok(mutation_response(unsealed, response, index)),
+            // The leader refused the request and wrote the audit record.
+            Err(ProposalError::Refused(refusal)) => return Err(refusal),
+            // The leader was unreachable or the outcome is unknown. If it gives up, this node must write the record.
+            Err(ProposalError::NotLeader) => {}
+        }
         if !wait.pause(unsealed, started).await {
-            return record_unknown_outcome(scope, unsealed, message.clone(), caller.clone(), last_error).await;
+            return record_unknown_outcome(scope, unsealed, message.clone(), caller.clone(), no_leader()).await;
         }
     }
 }
@@ -142,8 +141,8 @@ async fn forward(
     unsealed: &UnsealedNode,
     message: &AnyMutation,
     credentials: &Credentials,
-) -> Result<(Vec<u8>, u64), ForwardError> {
-    let mut leader = unsealed.leader_client().map_err(ForwardError::OutcomeUnknown)?;
+) -> Result<(Vec<u8>, u64), ProposalError> {
+    let mut leader = unsealed.leader_client().map_err(|_| ProposalError::NotLeader)?;
     let mut request = Request::new(credentials.forward(message.action(), message.encode()));
     // The leader validates every step of a plan.
     let has_steps = matches!(message.action(), Action::CreateApproval | Action::ExecutePlan);
@@ -152,25 +151,15 @@ async fn forward(
     let _span = trace::forward(request.metadata_mut());
     let response = tokio::select! {
         response = leader.forward(request) => response,
-        () = unsealed.leader_change() => return Err(ForwardError::OutcomeUnknown(no_leader())),
+        () = unsealed.leader_change() => return Err(ProposalError::NotLeader),
     };
-    let response = response.map_err(|error| match refusal(&error) {
-        Some(refusal) => ForwardError::Refused(refusal),
-        None => ForwardError::OutcomeUnknown(no_leader()),
-    })?;
+    let response =
+        response.map_err(|error| refusal(&error).map_or(ProposalError::NotLeader, ProposalError::Refused))?;
     let response = response.into_inner();
     // Let the caller read its own write on this node. If this wait times out, the next read waits instead.
     let applied = unsealed.raft.await_applied(response.index, limits::CALL_TIMEOUT.to_std());
     let _ = unsealed.unless_hung(Disk::Raft, applied).await;
     Ok((response.response, response.index))
-}
-
-/// The reason why a forwarded mutation failed.
-enum ForwardError {
-    /// The leader refused the request and wrote the audit record.
-    Refused(Refusal),
-    /// The leader was unreachable or the outcome is unknown. This node must write the audit record.
-    OutcomeUnknown(Refusal),
 }
 
 /// Writes the audit record for a request whose outcome this node could not determine, and returns `refusal`. A
@@ -299,9 +288,8 @@ async fn admit_mutation(
 /// hash as the real request.
 fn take_idempotency_key(message: &mut AnyMutation) -> Result<IdempotencyKey, Refusal> {
     let given = std::mem::take(message.request_id());
-    let id = RequestId::parse(&given).ok_or_else(|| {
-        Refusal::new(Reason::InvalidArgument, format!("`{given}` is not a valid request ID: use a version 7 UUID"))
-    })?;
+    let id = RequestId::parse(&given)
+        .ok_or_else(|| Refusal::invalid(format!("`{given}` is not a valid request ID: use a version 7 UUID")))?;
     let body = crypto::hash::sha256(&change_bytes(message.action(), &message.encode_for_idempotency()));
     Ok(IdempotencyKey { id, body_hash: body })
 }

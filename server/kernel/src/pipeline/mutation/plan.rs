@@ -20,7 +20,7 @@ use super::{MutationContext, generate_request_id};
 use crate::common::fair_semaphore::FairSemaphore;
 use crate::node::Node;
 use crate::node::rate_limits::Cost;
-use crate::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time, no_leader};
+use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::authorization::Authorization;
 use crate::pipeline::operation::FindOperation;
@@ -137,10 +137,7 @@ impl Validator<'_> {
                         let prepared = match leader.filter(|_| !PREPARED_ON_COPY.contains(&action)) {
                             Some(node) => {
                                 message.check_with_peers(unsealed, &caller).await?;
-                                message.prepare(node, unsealed, &caller).await.map_err(|error| match error {
-                                    ProposalError::NotLeader => no_leader(),
-                                    ProposalError::Refused(refusal) => refusal,
-                                })?
+                                message.prepare(node, unsealed, &caller).await.map_err(Refusal::from)?
                             }
                             None => message.prepare_step(unsealed, &check.state).await?,
                         };

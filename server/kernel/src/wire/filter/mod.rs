@@ -161,7 +161,7 @@ impl Predicate {
         let operand = parse_operand(last, key.is_some(), *operator, value).ok_or_else(|| {
             let text =
                 format!("invalid comparison `{name}{}{value}` in the filter: {}", operator.as_str(), usage_hint(last));
-            Refusal::new(Reason::InvalidArgument, text)
+            Refusal::invalid(text)
         })?;
         Ok(Self { key, operator: *operator, operand, path })
     }
@@ -312,7 +312,7 @@ fn unknown_field_error(message: &MessageDescriptor, name: &str) -> Refusal {
     let fields: Vec<_> = message.fields().map(|field| field.name().to_owned()).collect();
     let text =
         format!("unknown field `{name}` in the filter: the fields of {} are {}", message.name(), fields.join(", "));
-    Refusal::new(Reason::InvalidArgument, text)
+    Refusal::invalid(text)
 }
 
 /// Returns a hint that describes the valid comparisons for a field.

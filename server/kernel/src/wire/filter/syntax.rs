@@ -1,7 +1,7 @@
 //! Parses the filter language (`docs/spec/filter.md`) into a syntax tree. Fields and values are not interpreted here.
 
+use types::Refusal;
 use types::limits::{FILTER_BYTES_MAX, FILTER_COMPARISONS_MAX, FILTER_DEPTH_MAX};
-use types::{Reason, Refusal};
 
 /// A Boolean expression over comparisons of type `T`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -86,7 +86,7 @@ pub(super) fn parse(text: &str) -> Result<Expression<Comparison>, Refusal> {
     if text.len() > FILTER_BYTES_MAX {
         let message =
             format!("the filter is too long: at most {FILTER_BYTES_MAX} bytes are allowed, but it has {}", text.len());
-        return Err(Refusal::new(Reason::InvalidArgument, message));
+        return Err(Refusal::invalid(message));
     }
     let mut parser = Parser { text, position: 0, comparisons: 0 };
     let expression = parser.expression(0)?;
@@ -113,7 +113,7 @@ impl<'a> Parser<'a> {
     fn expected(&mut self, what: &str) -> Refusal {
         let rest: String = self.rest().chars().take(40).collect();
         let location = if rest.is_empty() { "at the end".to_owned() } else { format!("at `{rest}`") };
-        Refusal::new(Reason::InvalidArgument, format!("invalid filter syntax {location}: expected {what}"))
+        Refusal::invalid(format!("invalid filter syntax {location}: expected {what}"))
     }
 
     /// Consumes `text` if the remaining input starts with it.
@@ -148,7 +148,7 @@ impl<'a> Parser<'a> {
     fn term(&mut self, depth: usize) -> Result<Expression<Comparison>, Refusal> {
         if depth >= FILTER_DEPTH_MAX {
             let message = format!("the filter is nested too deeply: at most {FILTER_DEPTH_MAX} levels are allowed");
-            return Err(Refusal::new(Reason::InvalidArgument, message));
+            return Err(Refusal::invalid(message));
         }
         if self.consume_keyword("NOT") || self.consume("-") {
             return Ok(Expression::Not(Box::new(self.term(depth + 1)?)));
@@ -164,7 +164,7 @@ impl<'a> Parser<'a> {
         self.comparisons += 1;
         if self.comparisons > FILTER_COMPARISONS_MAX {
             let message = format!("the filter has too many comparisons: at most {FILTER_COMPARISONS_MAX} are allowed");
-            return Err(Refusal::new(Reason::InvalidArgument, message));
+            return Err(Refusal::invalid(message));
         }
         let rest = self.rest();
         let length = rest.find(|next| !is_field_char(next)).unwrap_or(rest.len());
@@ -202,10 +202,7 @@ impl<'a> Parser<'a> {
                 }
             }
         }
-        Err(Refusal::new(
-            Reason::InvalidArgument,
-            format!("unterminated string in the filter: the closing {quote} is missing"),
-        ))
+        Err(Refusal::invalid(format!("unterminated string in the filter: the closing {quote} is missing")))
     }
 }
 
@@ -225,6 +222,8 @@ fn combine<T>(mut operands: Vec<Expression<T>>, constructor: fn(Vec<Expression<T
 
 #[cfg(test)]
 mod tests {
+    use types::Reason;
+
     use super::*;
 
     fn show(expression: &Expression<Comparison>) -> String {

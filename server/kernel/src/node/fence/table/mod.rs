@@ -31,7 +31,7 @@ pub struct GrantId {
     pub number: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Holder {
     /// The latest time at which the node may still hold a lease.
     expires_at: Duration,
@@ -53,12 +53,8 @@ impl LeaseTable {
         nodes: impl IntoIterator<Item = NodeId>,
         longest: Duration,
     ) -> Self {
-        let holder = Holder {
-            expires_at: expiry_with_drift(elected, longest),
-            granted_at: elected,
-            newest_grant: None,
-            applied: 0,
-        };
+        let holder =
+            Holder { expires_at: expiry_with_drift(elected, longest), granted_at: elected, ..Holder::default() };
         Self { term, holders: nodes.into_iter().map(|node| (node, holder)).collect(), fenced_index: 0, grants: 0 }
     }
 
@@ -86,12 +82,7 @@ impl LeaseTable {
         self.grants += 1;
         let id = GrantId { term: self.term, number: self.grants };
         let expires_at = expiry_with_drift(received, length);
-        let holder = self.holders.entry(node).or_insert(Holder {
-            expires_at,
-            granted_at: received,
-            newest_grant: None,
-            applied: 0,
-        });
+        let holder = self.holders.entry(node).or_default();
         holder.expires_at = holder.expires_at.max(expires_at);
         holder.granted_at = holder.granted_at.max(received);
         holder.newest_grant = Some(id);
@@ -102,9 +93,7 @@ impl LeaseTable {
     /// table here, with no lease. It needs a row before its first grant, which requires that it has applied the last
     /// fenced entry.
     pub(crate) fn record_applied(&mut self, node: NodeId, index: u64) {
-        let no_lease =
-            Holder { expires_at: Duration::ZERO, granted_at: Duration::ZERO, newest_grant: None, applied: 0 };
-        let holder = self.holders.entry(node).or_insert(no_lease);
+        let holder = self.holders.entry(node).or_default();
         holder.applied = holder.applied.max(index);
     }
 

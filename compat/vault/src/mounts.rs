@@ -94,10 +94,6 @@ impl Mutation<VaultFeature> for wire::DeleteMountRequest {
         find(context.state, path)?;
         context.require_etag(&self.etag, Command::Mount(MountCommand::Delete { path: path.to_owned() }))
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::DeleteMountResponse, Refusal> {
-        Ok(wire::DeleteMountResponse {})
-    }
 }
 
 impl Query<VaultFeature> for wire::ListMountsRequest {

@@ -119,13 +119,9 @@ impl KeyChange {
             || self.budget.is_some()
             || self.shared_budget.is_some()
             || self.usage.changes_usage_limit()
-            || self.changes_vault_settings()
-    }
-
-    /// Returns whether the update changes any of the [`VaultSettings`].
-    #[must_use]
-    pub const fn changes_vault_settings(&self) -> bool {
-        self.vault_name.is_some() || self.min_encryption_version.is_some() || self.rotation_paused.is_some()
+            || self.vault_name.is_some()
+            || self.min_encryption_version.is_some()
+            || self.rotation_paused.is_some()
     }
 
     /// Returns an update that changes only the rotation period.

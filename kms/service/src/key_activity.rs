@@ -137,12 +137,9 @@ fn version_uses(event: &Event) -> Vec<(Text, u32, VersionActivity)> {
         let one = |(version, total)| (key.clone(), version, VersionActivity::new(used, total, event.at));
         versions.into_iter().map(one).collect::<Vec<_>>()
     };
-    let destination_uses = |versions, used| {
-        if let Some(DetailValue::Text(destination_uses)) = fact("to") {
-            to_uses(destination_uses, versions, used)
-        } else {
-            Vec::new()
-        }
+    let destination_uses = |versions, used| match fact("to") {
+        Some(DetailValue::Text(destination)) => to_uses(destination, versions, used),
+        _ => Vec::new(),
     };
     let versions_used = versions("version", "versions");
     let used = match event.outcome {

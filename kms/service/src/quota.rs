@@ -271,7 +271,7 @@ impl QuotaCache {
                     self.fetch(fetch_request());
                     return Ok(consumed);
                 }
-                TakeResult::Outdated => return Err(outdated()),
+                TakeResult::Outdated => return Err(QuotaError::MaybeStale(changed())),
                 TakeResult::ShortNeedsFetch => {
                     // Granted quota is never returned, so a limit that is exhausted in the local state is really
                     // exhausted. In that case, refuse without proposing a log entry.
@@ -425,10 +425,6 @@ fn map_limits_removed(refusal: Refusal) -> Refusal {
 /// Returns the refusal for a use that was counted under outdated usage limits.
 pub(crate) fn changed() -> Refusal {
     Refusal::new(Reason::Conflict, "the key's usage limits changed during the request: try again")
-}
-
-fn outdated() -> QuotaError {
-    QuotaError::MaybeStale(changed())
 }
 
 #[cfg(test)]

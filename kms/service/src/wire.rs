@@ -14,7 +14,7 @@ use kms::{
 use proto::kms::v1 as wire;
 use state::rows::NamespaceLifecycle;
 use state::{State, rows};
-use types::{AliasName, KeyId, KeyName, Labels, Millis, NamespaceName, Reason, Refusal, limits};
+use types::{AliasName, KeyId, KeyName, Labels, Millis, NamespaceName, Refusal, limits};
 
 /// Formats the resource name `namespaces/{ns}/keys/{key}`.
 #[must_use]
@@ -219,34 +219,6 @@ fn wrapping_key(state: &State, origin: Origin) -> String {
     key.map_or_else(name_from_id, |(ns, name, _)| version_name(ns, name, wrapping_version))
 }
 
-/// Returns a version's public key in wire form.
-///
-/// # Errors
-/// Returns `WrongPurpose` if the algorithm has no public key.
-pub(crate) fn public_key(
-    state: wire::VersionState,
-    name: String,
-    algorithm: Algorithm,
-    number: u32,
-    public: Vec<u8>,
-) -> Result<wire::PublicKey, Refusal> {
-    let jwk = kms::public_key::to_jwk(algorithm, &public, &name).ok_or_else(|| {
-        Refusal::new(
-            Reason::WrongPurpose,
-            format!("{algorithm} keys have no public key: call the service to verify or decrypt"),
-        )
-    })?;
-    Ok(wire::PublicKey {
-        name,
-        version: number,
-        algorithm: algorithm_to_wire(algorithm).into(),
-        state: state.into(),
-        pem: kms::public_key::to_pem(&public),
-        der: public,
-        jwk,
-    })
-}
-
 /// Formats the resource name `namespaces/{ns}/keys/{key}/versions/{n}`.
 #[must_use]
 pub(crate) fn version_name(ns: &NamespaceName, name: &KeyName, number: u32) -> String {
@@ -255,14 +227,10 @@ pub(crate) fn version_name(ns: &NamespaceName, name: &KeyName, number: u32) -> S
 
 /// Returns a version's state. A version in a destroyed namespace is reported as destroyed.
 pub(crate) fn effective_version_state(state: &State, ns: &NamespaceName, version: &KeyVersion) -> wire::VersionState {
-    match state.check_not_destroyed(ns) {
-        Ok(()) => version_state(version.state),
-        Err(_) => wire::VersionState::Destroyed,
+    if state.check_not_destroyed(ns).is_err() {
+        return wire::VersionState::Destroyed;
     }
-}
-
-const fn version_state(state: VersionState) -> wire::VersionState {
-    match state {
+    match version.state {
         VersionState::Enabled => wire::VersionState::Enabled,
         VersionState::Disabled => wire::VersionState::Disabled,
         VersionState::Destroyed => wire::VersionState::Destroyed,
@@ -490,7 +458,7 @@ mod tests {
         let jitter = KeyChange { rotation_jitter: Some(Millis::from_secs(60)), ..KeyChange::default() };
         assert_eq!(parse_with_mask("rotation_jitter"), Ok(jitter));
         for wrong in ["usage_limit.years", "usage", ""] {
-            assert_eq!(parse_with_mask(wrong), Err(Reason::InvalidArgument), "{wrong}");
+            assert_eq!(parse_with_mask(wrong), Err(types::Reason::InvalidArgument), "{wrong}");
         }
     }
 

@@ -3,7 +3,6 @@
 //! Only cluster admins create an issuer or import its chain. A tenant, such as Consul, can still renew the issuer in a
 //! CA profile's `for_issuer`: that issuer keeps its key, and signing its request also activates the new chain.
 
-use gateway::Failure;
 use gateway::vault::{PkiRole, RoleProfile};
 use kernel::wire::time::duration;
 use proto::ca::v1 as wire;
@@ -82,10 +81,7 @@ pub(super) async fn sign_intermediate(call: &mut Call<'_>, engine: Engine<'_>) -
         Ok(granted.filter(|_| granted != ttl))
     };
     let result = call.client.invoke_on(&PkiRole::for_cas(engine.mount)?, Default::default(), prepare).await;
-    let (shortened, issued) = result.map_err(|failure| match failure {
-        Failure::Rejected(error) => error,
-        Failure::Refused(refusal, _) => to_error(refusal),
-    })?;
+    let (shortened, issued) = result.map_err(to_error)?;
     if let Some(ttl) = shortened {
         call.warn(format!("the TTL is longer than the profile, the mount or the issuer allows, so {ttl} is used"));
     }

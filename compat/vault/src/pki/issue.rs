@@ -6,7 +6,7 @@ use gateway::vault::{PkiRole, RoleProfile};
 use kernel::wire::time;
 use proto::ca::v1 as wire;
 use serde_json::{Map, Value};
-use types::{Cause, Millis, Refusal, Time};
+use types::{Cause, Millis, Time};
 use vault_role::Role;
 
 use super::{Engine, to_pem, with_colons};
@@ -88,10 +88,7 @@ async fn create(call: &mut Call<'_>, engine: Engine<'_>, role: &str, key: Key) -
         Ok((request.generated_key_type(), has_lease, warnings))
     };
     let result = call.client.invoke_on(&PkiRole::new(engine.mount, role)?, Default::default(), prepare).await;
-    let ((key_type, has_lease, warnings), issued) = result.map_err(|failure| match failure {
-        Failure::Rejected(error) => error,
-        Failure::Refused(refusal, _) => to_error(refusal),
-    })?;
+    let ((key_type, has_lease, warnings), issued) = result.map_err(to_error)?;
     warnings.into_iter().for_each(|warning| call.warn(warning));
     let data = encoding.encode(&issued, key_type);
     // A lease is only another name for a certificate in the inventory.
@@ -104,8 +101,13 @@ async fn create(call: &mut Call<'_>, engine: Engine<'_>, role: &str, key: Key) -
 }
 
 /// A name that the role does not allow is status 400, because clients take 403 to mean that their token is bad.
-pub(super) fn to_error(refusal: Refusal) -> Error {
-    if refusal.cause() == Some(Cause::NameNotAllowed) { Error::invalid(refusal.message) } else { refusal.into() }
+pub(super) fn to_error<T>(failure: Failure<T, Error>) -> Error {
+    match failure {
+        Failure::Refused(refusal, _) if refusal.cause() == Some(Cause::NameNotAllowed) => {
+            Error::invalid(refusal.message)
+        }
+        failure => failure.into_error(),
+    }
 }
 
 impl Parameters {

@@ -424,7 +424,7 @@ impl Key {
         match self.scheduled_destruction {
             Some(scheduled) => Err(scheduled.refusal("the key")),
             None if self.enabled => Ok(()),
-            None => Err(disabled()),
+            None => Err(Refusal::new(Reason::KeyDisabled, "the key is disabled: enable it to use it")),
         }
     }
 
@@ -527,7 +527,7 @@ impl Key {
 
     pub(crate) fn check_not_destroyed(&self) -> Result<(), Refusal> {
         match self.destroyed {
-            Some(_) => Err(destroyed()),
+            Some(_) => Err(Refusal::new(Reason::KeyDestroyed, "the key has been destroyed and can no longer be used")),
             None => Ok(()),
         }
     }
@@ -594,14 +594,6 @@ fn build_schedule(
         return Err(Refusal::invalid("a rotation jitter requires a rotation period: set both"));
     }
     period.map(|period| Rotation::new(period, jitter, min_periods.rotation, primary)).transpose()
-}
-
-fn disabled() -> Refusal {
-    Refusal::new(Reason::KeyDisabled, "the key is disabled: enable it to use it")
-}
-
-fn destroyed() -> Refusal {
-    Refusal::new(Reason::KeyDestroyed, "the key has been destroyed and can no longer be used")
 }
 
 const fn is_zero(number: &u32) -> bool {

@@ -39,11 +39,7 @@ pub(crate) struct AssociatedData {
 }
 
 impl AssociatedData {
-    pub(crate) fn new(
-        namespace: &NamespaceName,
-        pairs: BTreeMap<String, String>,
-        aad: Vec<u8>,
-    ) -> Result<Self, Refusal> {
+    pub(crate) fn new(namespace: &NamespaceName, pairs: ContextPairs, aad: Vec<u8>) -> Result<Self, Refusal> {
         let associated_data = Self::for_any_key(namespace, pairs, aad)?;
         associated_data.binding()?;
         Ok(associated_data)

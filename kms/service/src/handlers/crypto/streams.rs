@@ -290,12 +290,6 @@ fn duplicate_start() -> Refusal {
     Refusal::invalid("`start` is only allowed in the first message: start a new stream")
 }
 
-/// The receiving ends of the stream task's response channel and completion signal.
-struct StreamReceivers<T> {
-    responses: mpsc::Receiver<Result<T, Refusal>>,
-    finished: oneshot::Receiver<()>,
-}
-
 /// Returns a response stream that spawns `run` when it is first polled, which ensures that the start is audited before
 /// the outcome.
 ///
@@ -304,7 +298,8 @@ struct StreamReceivers<T> {
 fn spawn_on_first_poll<T: Send + 'static>(
     context: &QueryContext<'_>,
     run: impl Future<Output = ()> + Send + 'static,
-    StreamReceivers { responses, finished }: StreamReceivers<T>,
+    responses: mpsc::Receiver<Result<T, Refusal>>,
+    finished: oneshot::Receiver<()>,
 ) -> MessageStream<T> {
     let tasks = context.unsealed.tasks.clone();
     let start = async move {
@@ -358,16 +353,10 @@ impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::EncryptStreamReque
         let to_response =
             Box::new(move |ciphertext| wire::EncryptStreamResponse { ciphertext, version, ciphertext_crc32c: None });
         let session = StreamSession::new(&current, permit, Self::ACTION, version)?;
-        let run = session.run(
-            encryptor,
-            SecretBytes::from_vec(first.plaintext),
-            header,
-            StreamChannels { requests: self.rest, responses, finished, to_response },
-        );
-        Ok((
-            spawn_on_first_poll(context, run, StreamReceivers { responses: response_rx, finished: finished_rx }),
-            start_detail(version, ContextPseudonyms::new(&current).pseudonym(associated_data)?),
-        ))
+        let channels = StreamChannels::<StreamEncryptor> { requests: self.rest, responses, finished, to_response };
+        let run = session.run(encryptor, SecretBytes::from_vec(first.plaintext), header, channels);
+        let stream = spawn_on_first_poll(context, run, response_rx, finished_rx);
+        Ok((stream, start_detail(version, ContextPseudonyms::new(&current).pseudonym(associated_data)?)))
     }
 }
 
@@ -416,16 +405,10 @@ impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::DecryptStreamReque
         let permit =
             context.node.local::<OpenStreams>().0.try_acquire_as(&context.caller.principal, &context.tenant())?;
         let session = StreamSession::new(context, permit, Self::ACTION, version)?;
-        let run = session.run(
-            decryptor,
-            SecretBytes::from_vec(body.to_vec()),
-            Vec::new(),
-            StreamChannels { requests: self.rest, responses, finished, to_response },
-        );
-        Ok((
-            spawn_on_first_poll(context, run, StreamReceivers { responses: response_rx, finished: finished_rx }),
-            start_detail(version, ContextPseudonyms::new(context).pseudonym(associated_data)?),
-        ))
+        let channels = StreamChannels::<StreamDecryptor> { requests: self.rest, responses, finished, to_response };
+        let run = session.run(decryptor, SecretBytes::from_vec(body.to_vec()), Vec::new(), channels);
+        let stream = spawn_on_first_poll(context, run, response_rx, finished_rx);
+        Ok((stream, start_detail(version, ContextPseudonyms::new(context).pseudonym(associated_data)?)))
     }
 }
 
@@ -434,10 +417,6 @@ struct OpenStreams(ConcurrencyLimiter);
 
 impl Default for OpenStreams {
     fn default() -> Self {
-        Self(ConcurrencyLimiter::new(
-            "streams",
-            types::limits::CRYPTO_STREAMS_MAX,
-            types::limits::CRYPTO_STREAMS_PER_CALLER_MAX,
-        ))
+        Self(ConcurrencyLimiter::new("streams", limits::CRYPTO_STREAMS_MAX, limits::CRYPTO_STREAMS_PER_CALLER_MAX))
     }
 }

@@ -55,11 +55,8 @@ impl Mutation<KmsFeature> for wire::CreateAliasRequest {
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let namespace = resource_name::namespace(&self.parent)?;
         let name = AliasName::parse(&self.alias_id).map_err(resource_name::invalid_name)?;
-        Ok(Command::Alias(AliasCommand::Create {
-            key: parse_key_in_namespace(&namespace, &self.key)?,
-            name,
-            namespace,
-        }))
+        let key = parse_key_in_namespace(&namespace, &self.key)?;
+        Ok(Command::Alias(AliasCommand::Create { namespace, name, key }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Alias, Refusal> {
@@ -77,11 +74,8 @@ impl Mutation<KmsFeature> for wire::UpdateAliasRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = resource_name::alias(&self.name)?;
         check_etag(context.state, &self.etag, find_alias(context.state, &namespace, &name)?.revision)?;
-        Ok(Command::Alias(AliasCommand::Update {
-            key: parse_key_in_namespace(&namespace, &self.key)?,
-            name,
-            namespace,
-        }))
+        let key = parse_key_in_namespace(&namespace, &self.key)?;
+        Ok(Command::Alias(AliasCommand::Update { namespace, name, key }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Alias, Refusal> {

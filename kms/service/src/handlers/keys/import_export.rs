@@ -18,7 +18,7 @@ use kernel::pipeline::authn::Caller;
 use kernel::pipeline::context::{RequestContext, Response};
 use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared, encode_for_approval, ensure_request_id};
 use kernel::pipeline::operation::CustomRequest;
-use kernel::pipeline::query::Query;
+use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{approval, query};
 use kernel::request_fields;
@@ -281,16 +281,13 @@ impl Query<KmsFeature> for wire::ExportKeyVersionRequest {
         target(&self.name)
     }
 
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::ExportKeyVersionResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ExportKeyVersionResponse, Detail), Refusal> {
         let (ns, key) = context.target.key()?;
         let recipient = Recipient::parse(&self.recipient_public_key)?;
         check_exportable_version(context, (&ns, &key), self.version)?;
         let approval = consume_approval(context, &self).await?;
         // Consuming the approval may have waited for the leader, so check that access was not revoked in the meantime.
-        let current = query::QueryContext { state: context.unsealed.state(), ..*context };
+        let current = QueryContext { state: context.unsealed.state(), ..*context };
         reauthorize(&current, context.target, (&ns, &key))?;
         let (row, version) = check_exportable_version(&current, (&ns, &key), self.version)?;
         let (id, algorithm) = (row.id, row.algorithm);
@@ -333,15 +330,11 @@ impl Mutation<KmsFeature> for wire::ExportKeyVersionRequest {
         })?;
         Ok(Command::Approval(ApprovalCommand::Delete { approval, action: Action::ExportKeyVersion }))
     }
-
-    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        Ok(Self::Output::default())
-    }
 }
 
 /// Checks that a version may be exported, and returns its key and version number. Zero means the primary version.
 fn check_exportable_version<'a>(
-    context: &'a query::QueryContext<'_>,
+    context: &'a QueryContext<'_>,
     (ns, key): (&NamespaceName, &KeyName),
     version: u32,
 ) -> Result<(&'a ::kms::Key, u32), Refusal> {
@@ -356,7 +349,7 @@ fn check_exportable_version<'a>(
 /// Consumes the approval for an export if the rules require one, and returns its name. A log entry ensures that it is
 /// consumed only once.
 async fn consume_approval(
-    context: &query::QueryContext<'_>,
+    context: &QueryContext<'_>,
     request: &wire::ExportKeyVersionRequest,
 ) -> Result<Option<String>, Refusal> {
     if context.state.approval_rules().is_none() {

@@ -21,10 +21,9 @@ use kernel::node::rate_limits::Cost;
 use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{Mutation, Prepared};
-use kernel::pipeline::query::Query;
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
+use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
-use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
@@ -119,7 +118,7 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
         }
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let namespace = resource_name::namespace(&self.parent)?;
         let id = KeyId(crypto::entropy::array());
         let algorithm = kms::parse_algorithm(self.algorithm)?;
@@ -146,7 +145,7 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
         }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
         key_response(context.state, &format!("{}/keys/{}", self.parent, self.key_id))
     }
 }
@@ -185,7 +184,7 @@ impl Mutation<KmsFeature> for wire::UpdateKeyRequest {
         Ok(Prepared::default())
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
         let mut change = kms::change(self)?;
         check_key_policy(context.state, &namespace, change.aws_key_policy.as_deref().unwrap_or_default())?;
@@ -195,7 +194,7 @@ impl Mutation<KmsFeature> for wire::UpdateKeyRequest {
         Ok(Command::Key(KeyCommand::Update { namespace, name, change }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
         key_response(context.state, &self.name)
     }
 }
@@ -219,13 +218,12 @@ impl Mutation<KmsFeature> for wire::RotateKeyRequest {
                 // Skip key generation if the key is missing or the etag is stale; `command` reports the error.
                 find_key(&state, namespace, name).is_ok_and(|key| check_etag(&state, &self.etag, key.revision).is_ok())
             });
-        match key_to_rotate {
-            Some((namespace, name)) => into_prepared(pregenerate_next_version(unsealed, &namespace, &name).await),
-            None => Ok(Prepared::default()),
-        }
+        let Some((namespace, name)) = key_to_rotate else { return Ok(Prepared::default()) };
+        let material = pregenerate_next_version(unsealed, &namespace, &name).await?;
+        Ok(material.map(Prepared::new).unwrap_or_default())
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
         let (pregenerated, key) = (prepared_material(&context.prepared), (&namespace, &name));
         let cause = ::kms::RotationCause::Operator;
@@ -238,7 +236,7 @@ impl Mutation<KmsFeature> for wire::RotateKeyRequest {
         Ok(if self.pre_active { into_pre_active(command?) } else { command? })
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, reply: &Reply) -> Result<wire::Key, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::Key, Refusal> {
         added_version_response(context.state, &self.name, reply, self.pre_active)
     }
 }
@@ -279,14 +277,9 @@ fn generation_cost(algorithm: Option<::kms::Algorithm>) -> Cost {
 /// Converts a `KeyCommand::AddVersion` into one that adds a pre-active version.
 pub(crate) fn into_pre_active(command: Command) -> Command {
     match command {
-        Command::Key(KeyCommand::AddVersion {
-            namespace, name, expected_last_version: expect_last, material, ..
-        }) => Command::Key(KeyCommand::AddPreActiveVersion {
-            namespace,
-            name,
-            expected_last_version: expect_last,
-            material,
-        }),
+        Command::Key(KeyCommand::AddVersion { namespace, name, expected_last_version, material, .. }) => {
+            Command::Key(KeyCommand::AddPreActiveVersion { namespace, name, expected_last_version, material })
+        }
         command => command,
     }
 }
@@ -338,14 +331,7 @@ fn placeholder_material() -> WrappedMaterial {
     WrappedMaterial { public: vec![0], ..WrappedMaterial::symmetric(vec![0]) }
 }
 
-pub(crate) fn into_prepared(
-    material: Result<Option<Arc<::kms::NewMaterial>>, Refusal>,
-) -> Result<Prepared, ProposalError> {
-    let material = material?;
-    Ok(material.map(Prepared::new).unwrap_or_default())
-}
-
-/// Returns the material that [`into_prepared`] was given.
+/// Returns the material that `prepare` generated or unwrapped.
 fn prepared_material(prepared: &Prepared) -> Option<&::kms::NewMaterial> {
     prepared.get::<Arc<::kms::NewMaterial>>().map(Arc::as_ref)
 }
@@ -359,13 +345,13 @@ macro_rules! set_enabled {
                 target(&self.name)
             }
 
-            fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+            fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
                 let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
                 let version = (self.version != 0).then_some(self.version);
                 Ok(Command::Key(KeyCommand::SetEnabled { namespace, name, version, enabled: $enabled }))
             }
 
-            fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
+            fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
                 key_response(context.state, &self.name)
             }
         }
@@ -380,7 +366,7 @@ impl Query<KmsFeature> for wire::GetKeyRequest {
         Target::resolve_key(state, &self.name)
     }
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Key, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::Key, Detail), Refusal> {
         let (ns, key) = context.target.key()?;
         Ok((key_response_with_receipts(&context.state, &ns, &key)?, Detail::new()))
     }
@@ -391,7 +377,7 @@ impl Query<KmsFeature> for wire::GetPublicKeyRequest {
         Target::resolve_key(state, &self.name)
     }
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::PublicKey, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::PublicKey, Detail), Refusal> {
         let (ns, key_name) = context.target.key()?;
         let key = find_key(&context.state, &ns, &key_name)?;
         let number = if self.version == 0 { key.primary } else { self.version };
@@ -407,14 +393,20 @@ impl Query<KmsFeature> for wire::GetPublicKeyRequest {
             }
             None => row.public.clone(),
         };
-        let public = kms::public_key(
-            kms::effective_version_state(&context.state, &ns, row),
+        let jwk = ::kms::public_key::to_jwk(key.algorithm, &public, &name).ok_or_else(|| {
+            let text = format!("{} keys have no public key: call the service to verify or decrypt", key.algorithm);
+            Refusal::new(Reason::WrongPurpose, text)
+        })?;
+        let response = wire::PublicKey {
             name,
-            key.algorithm,
-            number,
-            public,
-        )?;
-        Ok((public, Detail::new().count("version", u64::from(number))))
+            version: number,
+            algorithm: kms::algorithm_to_wire(key.algorithm).into(),
+            state: kms::effective_version_state(&context.state, &ns, row).into(),
+            pem: ::kms::public_key::to_pem(&public),
+            der: public,
+            jwk,
+        };
+        Ok((response, Detail::new().count("version", u64::from(number))))
     }
 }
 
@@ -423,7 +415,7 @@ impl Query<KmsFeature> for wire::ListKeysRequest {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListKeysResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListKeysResponse, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         let after = page::parse_token(&self.page_token, |text| KeyName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
@@ -440,10 +432,7 @@ impl Query<KmsFeature> for wire::ListKeyVersionsRequest {
         target(&self.parent)
     }
 
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::ListKeyVersionsResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListKeyVersionsResponse, Detail), Refusal> {
         let (ns, key_name) = resource_name::key(&self.parent)?;
         let key = find_key(&context.state, &ns, &key_name)?;
         let below = page::parse_token(&self.page_token, |text| text.parse().ok())?;

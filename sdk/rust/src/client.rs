@@ -40,6 +40,9 @@ use crate::shared_backoff::{Failure, REPORT_DELAY_BACKOFFS, SharedBackoff, jitte
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum timeout of one attempt, regardless of how many nodes share the call's timeout.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node can wait 4.5 seconds before it reports that a change is committed but still pending. With a shorter attempt,
+/// the caller would only learn that no node responded.
+const MUTATION_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a call waits for the agent to replace an SVID that a node rejected.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a client that is using another site checks whether its own is back.
@@ -524,7 +527,7 @@ impl Client {
             }
             return Err(retry.take_error());
         }
-        let (started, time_limit) = (Instant::now(), attempt_timeout(retry.deadline, 1));
+        let (started, time_limit) = (Instant::now(), attempt_timeout(retry.deadline, 1, hedging));
         let Err(decision) = self.attempt_on(node, attempt, headers.clone(), time_limit).await else {
             self.backoff.lock().record_success();
             return Ok(Some(&node.address));
@@ -584,7 +587,7 @@ impl Client {
                 headers.insert(FAILOVER_HEADER, MetadataValue::from_static("1"));
             }
             Some(async move {
-                let (started, time_limit) = (Instant::now(), attempt_timeout(deadline, shares));
+                let (started, time_limit) = (Instant::now(), attempt_timeout(deadline, shares, hedging));
                 let result = self.attempt_on(node, attempt, headers, time_limit).await;
                 ((index, preferred, node), started.elapsed(), result)
             })
@@ -806,10 +809,12 @@ fn warn_if_site_is_unused(config: &Config, document: &TrustDocument) {
 
 /// Returns the timeout for one attempt: a share of the remaining time, so that one unresponsive node cannot use all of
 /// it.
-fn attempt_timeout(deadline: Instant, nodes: usize) -> Duration {
+fn attempt_timeout(deadline: Instant, nodes: usize, hedging: Hedging) -> Duration {
     let remaining = deadline.saturating_duration_since(Instant::now());
     let share = remaining / u32::try_from(nodes).unwrap_or(u32::MAX).max(1);
-    share.max(MIN_ATTEMPT_TIMEOUT).min(remaining)
+    let needed =
+        if hedging == Hedging::Mutation { MUTATION_ATTEMPT_TIMEOUT.min(remaining / 2) } else { Duration::ZERO };
+    share.max(needed).max(MIN_ATTEMPT_TIMEOUT).min(remaining)
 }
 
 /// A stream of responses from one node.
@@ -858,9 +863,8 @@ fn stream_error(status: &Status) -> Error {
 async fn fetch_trust_document(config: &Config, last_known: Option<&TrustDocument>) -> Result<TrustDocument, Error> {
     let mut retry = RetryState::new(config.timeout);
     loop {
-        match bootstrap::fetch_from_any(config, last_known, attempt_timeout(retry.deadline, config.endpoints.len()))
-            .await?
-        {
+        let time_limit = attempt_timeout(retry.deadline, config.endpoints.len(), Hedging::Read);
+        match bootstrap::fetch_from_any(config, last_known, time_limit).await? {
             FetchOutcome::Document(document) => {
                 if let Some(cache) = &config.trust_cache {
                     cache.store(&document, config.cluster_key_hash)?;
@@ -896,6 +900,16 @@ mod tests {
         assert_eq!(next_untried(2, 4, &[0]), Some(2), "node 1 may be in the same dead site as node 0");
         assert_eq!(next_untried(2, 4, &[0, 2, 3]), Some(1));
         assert_eq!(next_untried(2, 4, &[0, 2, 3, 1]), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn mutation_has_time_to_learn_that_it_is_pending() {
+        for (hedging, remaining, expected) in
+            [(Hedging::Read, 10, 2), (Hedging::Mutation, 10, 5), (Hedging::Mutation, 6, 3), (Hedging::Mutation, 30, 6)]
+        {
+            let deadline = Instant::now() + Duration::from_secs(remaining);
+            assert_eq!(attempt_timeout(deadline, 5, hedging), Duration::from_secs(expected));
+        }
     }
 
     #[test]

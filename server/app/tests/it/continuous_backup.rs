@@ -130,6 +130,10 @@ async fn restore_gives_the_exact_state_and_supersedes_the_old_node() {
     let error = restore(options(true)).await.expect_err("a marker after the junk would not stop the old cluster");
     assert!(error.to_string().contains("999.chylog"), "{error}");
     std::fs::remove_file(junk).expect("removes");
+    let mut without_hsm = options(true);
+    without_hsm.config.seal = Some(SealKind::Pkcs11);
+    restore(without_hsm).await.expect_err("the seal cannot be created");
+    assert!(read_files(&destination.dir()) == files, "a restore without a usable seal superseded the old cluster");
     let restored = restore(options(true)).await.expect("restores");
     assert_eq!((restored.quarantined, restored.replay.missing_count), (0, 0), "{:?}", restored.replay);
 

@@ -198,9 +198,19 @@ pub(crate) fn restore_into(
     }
     on_step(Step::Verified)?;
 
+    // Write the seal first: an unreachable HSM or KMS must fail the restore before the claim stops the old cluster.
+    let dir = create_staging_dir(&data.join(staging::INCOMPLETE))?;
+    let sealed_epoch = replay.state.root_epoch();
+    let sealed_root = replay.keyring()?.root(sealed_epoch)?;
+    let mut shares = write_seal(options, kind, &dir, &passphrase, cluster, &sealed_root)?;
+
     let generation = replay.claim_generation(log.as_ref(), options.latest_generation)?;
     let (report, keyring, signer) = (replay.report(), replay.keyring()?, P256Signer::generate());
     let root = keyring.root(replay.state.root_epoch())?;
+    // The claim applies the old cluster's last entries, which may rotate the root key.
+    if replay.state.root_epoch() != sealed_epoch {
+        shares = write_seal(options, kind, &dir, &passphrase, cluster, &root)?;
+    }
     let info = NodeInfo {
         spki: ca::spki_hash(&signer.spki_der()),
         peer_address: peer_address.clone(),
@@ -218,9 +228,7 @@ pub(crate) fn restore_into(
         trusted_clock: options.trusts_clock.then(clock::wall),
     };
     let new_generation = start_generation(replay.state, params, clock::wall())?;
-    let dir = create_staging_dir(&data.join(staging::INCOMPLETE))?;
     dir.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(failed)?;
-    let shares = write_seal(options, kind, &dir, &passphrase, cluster, &root)?;
     on_step(Step::SealWritten)?;
     write_audit(options, &backup, replay.leaves, &dir, &new_generation)?;
     on_step(Step::AuditWritten)?;

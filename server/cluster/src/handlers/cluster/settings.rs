@@ -14,9 +14,11 @@ impl Mutation<ClusterFeature> for wire::SetLeaseRequest {
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let lease = self.lease_duration.as_ref().ok_or_else(|| {
-            Refusal::invalid("`lease` is missing: specify how long a node may serve without contact with the leader")
+            Refusal::invalid(
+                "`lease_duration` is missing: specify how long a node may serve without contact with the leader",
+            )
         })?;
-        Ok(Command::Cluster(ClusterCommand::SetLease { duration: time::parse_duration("lease", lease)? }))
+        Ok(Command::Cluster(ClusterCommand::SetLease { duration: time::parse_duration("lease_duration", lease)? }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::SetLeaseResponse, Refusal> {
@@ -75,8 +77,8 @@ impl Mutation<ClusterFeature> for wire::ConfirmTimeRequest {
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let to = self.to_time.as_ref().map(|to| time::time("to", to)).transpose()?.ok_or_else(|| {
-            Refusal::invalid("`to` is missing: specify the end time of the clock jump that you are confirming")
+        let to = self.to_time.as_ref().map(|to| time::time("to_time", to)).transpose()?.ok_or_else(|| {
+            Refusal::invalid("`to_time` is missing: specify the end time of the clock jump that you are confirming")
         })?;
         Ok(Command::Cluster(ClusterCommand::ConfirmTime { to }))
     }

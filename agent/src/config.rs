@@ -54,7 +54,7 @@ pub struct Config {
 }
 
 /// The configuration of the services that an agent provides to local workloads.
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub struct ServeConfig {
     /// The absolute path of the workload socket.
     pub socket_path: PathBuf,
@@ -80,17 +80,7 @@ impl ServeConfig {
     /// Creates a configuration that serves `socket_path`, without file delivery, kubelet or cache.
     #[must_use]
     pub fn new(socket_path: PathBuf) -> Self {
-        Self {
-            socket_path,
-            deliveries: Vec::new(),
-            kubelet: None,
-            docker: None,
-            cache: None,
-            limits: Limits::default(),
-            mesh: MeshConfig::default(),
-            posture: PostureConfig::default(),
-            metrics_listen: None,
-        }
+        Self { socket_path, ..Self::default() }
     }
 }
 

@@ -33,7 +33,7 @@ pub fn decode_svid_expiry(response: IssueX509SvidResponse) -> Option<u64> {
 /// Returns whether the content of `/proc/{pid}/status` can be parsed.
 #[must_use]
 pub fn parse_credentials(status: &str) -> bool {
-    crate::attest::has_credentials(status)
+    crate::attest::Credentials::parse(status).is_some()
 }
 
 /// Parses the content of `/proc/{pid}/cgroup` into a systemd unit or container selector.

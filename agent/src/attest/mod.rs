@@ -137,7 +137,7 @@ impl ProcessAttestor {
             unknown.push("k8s: the agent was started without --kubelet".to_owned());
         }
         if let (true, Some(socket), Some(container)) = (options.lookup_container, &self.docker, &container) {
-            let described = peer.docker_selectors().get_or_try_init(|| docker::container_selectors(socket, container));
+            let described = peer.docker_selectors.get_or_try_init(|| docker::container_selectors(socket, container));
             match described.await {
                 Ok(described) => selectors.extend(described.iter().cloned()),
                 Err(reason) => {
@@ -167,24 +167,17 @@ impl ProcessAttestor {
         permits: Option<HashPermits>,
     ) -> Result<Option<AttestResult>, AttestError> {
         let (peer, attestor) = (Arc::clone(peer), self.clone());
-        let task = tokio::task::spawn_blocking(move || inspect_blocking(&peer, options, &attestor, permits.is_some()));
+        let task = tokio::task::spawn_blocking(move || {
+            let result = collect_selectors(&peer, options, &attestor, permits.is_some());
+            // Check liveness last: if the process is still alive, its pid was not reused during the reads.
+            if peer.is_alive() { result } else { Err(AttestError::Exited) }
+        });
         task.await.map_err(io::Error::other)?
     }
 }
 
 /// The per-uid permit and the global permit needed to hash an executable.
 type HashPermits = (Option<OwnedSemaphorePermit>, OwnedSemaphorePermit);
-
-fn inspect_blocking(
-    peer: &Peer,
-    options: AttestOptions,
-    attestor: &ProcessAttestor,
-    may_hash: bool,
-) -> Result<Option<AttestResult>, AttestError> {
-    let result = collect_selectors(peer, options, attestor, may_hash);
-    // Check liveness last: if the process is still alive, its pid was not reused during the reads.
-    if peer.is_alive() { result } else { Err(AttestError::Exited) }
-}
 
 fn collect_selectors(
     peer: &Peer,
@@ -238,10 +231,10 @@ fn collect_selectors(
     }
     let mut unknown = Vec::new();
     let key = ProcessKey { pid: peer.pid(), started, program: id };
-    let path = peer.path().get().cloned().or_else(|| attestor.paths.get(&key));
+    let path = peer.path.get().cloned().or_else(|| attestor.paths.get(&key));
     match path.or_else(|| executable_path(&proc, id)).or_else(|| deleted_executable_path(&program)) {
         Some(path) => {
-            let path = peer.path().get_or_init(|| path);
+            let path = peer.path.get_or_init(|| path);
             attestor.paths.insert(key, path.clone());
             selectors.insert(Selector::UnixPath(path.clone()));
         }
@@ -323,7 +316,7 @@ fn selector_path(text: &str) -> Option<String> {
 
 /// The user and groups from `/proc/{pid}/status` (proc_pid_status(5)).
 #[derive(PartialEq, Eq, Debug)]
-struct Credentials {
+pub(crate) struct Credentials {
     /// The effective uid.
     uid: u32,
     /// The effective gid.
@@ -333,7 +326,7 @@ struct Credentials {
 }
 
 impl Credentials {
-    fn parse(status: &str) -> Option<Self> {
+    pub(crate) fn parse(status: &str) -> Option<Self> {
         // `Uid:` and `Gid:` list the real, effective, saved and file system IDs. The process controls the earlier
         // `Name:` line, but cannot use it to forge these fields, because the kernel escapes line breaks in the name.
         let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
@@ -341,11 +334,6 @@ impl Credentials {
         let groups = field("Groups:")?.split_whitespace().map(str::parse).collect::<Result<_, _>>().ok()?;
         Some(Self { uid: effective("Uid:")?, gid: effective("Gid:")?, groups })
     }
-}
-
-/// Fuzzing entry point: returns whether `status` can be parsed.
-pub(crate) fn has_credentials(status: &str) -> bool {
-    Credentials::parse(status).is_some()
 }
 
 #[cfg(test)]

@@ -41,12 +41,12 @@ pub(crate) struct Peer {
     /// When the connection was accepted, in clock ticks since boot. Set only on kernels without `SO_PEERPIDFD`, where
     /// the pidfd comes from `pidfd_open`.
     accepted_at: Option<u64>,
-    /// The first verified path of its executable.
-    path: OnceLock<String>,
+    /// The first verified path of its executable, which is remembered for the lifetime of the connection.
+    pub(super) path: OnceLock<String>,
     /// The executable at the first attestation. Later attestations fail if the process runs a different one.
     program: OnceLock<FileId>,
-    /// The `docker` selectors of its container.
-    docker_selectors: OnceCell<BTreeSet<Selector>>,
+    /// The `docker` selectors of its container, remembered so that a restart of the daemon takes no identity away.
+    pub(super) docker_selectors: OnceCell<BTreeSet<Selector>>,
     /// Whether the process runs in a container that the kubelet did not list at the last lookup.
     is_container_pending: AtomicBool,
 }
@@ -87,16 +87,6 @@ impl Peer {
     /// connection.
     pub(crate) fn can_have_started_at(&self, started: u64) -> bool {
         self.accepted_at.is_none_or(|accepted_at| started <= accepted_at)
-    }
-
-    /// Returns the first verified path of the executable. The path is remembered for the lifetime of the connection.
-    pub(crate) fn path(&self) -> &OnceLock<String> {
-        &self.path
-    }
-
-    /// Returns the `docker` selectors, which are remembered so that a restart of the daemon takes no identity away.
-    pub(crate) fn docker_selectors(&self) -> &OnceCell<BTreeSet<Selector>> {
-        &self.docker_selectors
     }
 
     /// Returns whether the process is still running. A pidfd becomes readable when its process exits.

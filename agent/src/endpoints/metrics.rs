@@ -5,7 +5,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ca::Bundle;
 use daemon::ConnectionLimiter;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
@@ -88,7 +87,8 @@ impl Collector for Metrics {
         let (started, first_expiry) = (self.started.as_unix_seconds(), expiries.into_iter().min());
         let is_connected = self.is_connected.load(Ordering::Relaxed);
         let entries = snapshot.map_or(0, |snapshot| snapshot.registrations().len() as u64);
-        let bundle_expiry = snapshot.and_then(|snapshot| last_expiry(snapshot.trust().own()));
+        let roots = snapshot.map(|snapshot| &snapshot.trust().own().roots);
+        let bundle_expiry = roots.and_then(ca::keys::last_expiry).map(Time::as_unix_seconds);
         let policy_current = self.mesh.as_ref().map(|mesh| u64::from(mesh.current().is_ok()));
         let kubelet_available = self.kubelet.as_ref().map(|is_available| u64::from(*is_available.borrow()));
         let pin_replaced = u64::from(self.is_pin_replaced.load(Ordering::Relaxed));
@@ -141,11 +141,6 @@ fn respond(registry: &Registry, path: &str) -> Response<String> {
     let mut response = Response::new(String::new());
     *response.status_mut() = StatusCode::NOT_FOUND;
     response
-}
-
-/// Returns the Unix time at which the last root of a bundle expires.
-fn last_expiry(bundle: &Bundle) -> Option<u64> {
-    ca::keys::last_expiry(&bundle.roots).map(types::Time::as_unix_seconds)
 }
 
 #[cfg(test)]

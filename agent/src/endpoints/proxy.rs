@@ -102,7 +102,7 @@ impl Destination {
 
     fn from_match(matched: &MatchedEntry<'_>) -> Option<Self> {
         Some(Self {
-            mode: matched.entry.mesh()?,
+            mode: matched.entry.spec.mesh?,
             id: matched.identity.spiffe_id.clone(),
             namespace: NamespaceName::parse(matched.workload.namespace()).ok()?,
             federates_with: matched.entry.spec.federates_with.iter().cloned().collect(),

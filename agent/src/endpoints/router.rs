@@ -43,7 +43,7 @@ pub(crate) fn router<U: Upstream>(
             .with_service_name(secret_discovery_service_server::SERVICE_NAME)
             .with_service_name(authorization_server::SERVICE_NAME)
     };
-    let sds = SecretDiscoveryServiceServer::new(SdsService::new(context.clone()));
+    let sds = SecretDiscoveryServiceServer::new(SdsService { context: context.clone() });
     let authorization = AuthorizationServer::new(AuthorizationService(enforcer));
     let api = SpiffeWorkloadApiServer::new(WorkloadApi::new(context, tokens));
     let api = api.max_decoding_message_size(WORKLOAD_REQUEST_BYTES_MAX);

@@ -433,14 +433,10 @@ impl<P: Protocol> SdsStream<P> {
 
 /// The SDS gRPC service.
 pub(crate) struct SdsService {
-    context: WorkloadContext,
+    pub(crate) context: WorkloadContext,
 }
 
 impl SdsService {
-    pub(crate) fn new(context: WorkloadContext) -> Self {
-        Self { context }
-    }
-
     fn open_stream<P: Protocol>(&self, request: Request<Streaming<P::Request>>) -> StreamResult<P::Response> {
         let nothing = Subscription {
             names: ResourceNames::Only(BTreeSet::new()),

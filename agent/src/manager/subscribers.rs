@@ -72,14 +72,9 @@ impl Subscribers {
 
     fn evict(&self, first_new_id: u64, progress: BundleProgress) {
         let mut streams = self.streams.lock();
-        let stuck: Vec<u64> = streams
-            .by_id
-            .range(..first_new_id)
-            .filter(|(_, stream)| stream.progress < progress)
-            .map(|(id, _)| *id)
-            .collect();
+        let stuck: Vec<_> = streams.by_id.extract_if(..first_new_id, |_, stream| stream.progress < progress).collect();
         tracing::warn!(streams = stuck.len(), "closing streams whose workloads did not read an update in time");
-        for stream in stuck.into_iter().filter_map(|id| streams.by_id.remove(&id)) {
+        for (_, stream) in stuck {
             stream.evicted.cancel();
         }
     }

@@ -151,11 +151,6 @@ impl Svid {
         Zeroizing::new(ca::to_pem("PRIVATE KEY", self.key.expose()))
     }
 
-    /// Returns the chain as concatenated DER, leaf first.
-    pub(crate) fn chain_der(&self) -> Vec<u8> {
-        self.chain.concat()
-    }
-
     /// Returns the private key as PKCS#8 DER.
     pub(crate) fn key(&self) -> &SecretBytes {
         &self.key

@@ -96,11 +96,7 @@ pub(super) fn has_too_many_profiles<T>(held: &BTreeMap<Workload, T>, workload: &
 }
 
 fn is_same(left: Option<&Arc<Snapshot>>, right: Option<&Arc<Snapshot>>) -> bool {
-    match (left, right) {
-        (Some(left), Some(right)) => Arc::ptr_eq(left, right),
-        (None, None) => true,
-        _ => false,
-    }
+    left.map(Arc::as_ptr) == right.map(Arc::as_ptr)
 }
 
 /// Yields only the views that are relevant to one consumer. On a host with thousands of workloads, most changes concern

@@ -304,19 +304,14 @@ fn check_same_cluster(
     token: Option<&JoinToken>,
     attestation_cluster: Option<ClusterId>,
 ) -> Result<Profile, AgentError> {
-    if let Some(other) = attestation_cluster.filter(|attestation_cluster| *attestation_cluster != profile.cluster_id) {
-        return Err(AgentError::ClusterMismatch { enrolled: profile.cluster_id, configured: other });
+    let mut clusters = attestation_cluster.into_iter().chain(token.map(|token| token.cluster_id));
+    if let Some(configured) = clusters.find(|cluster| *cluster != profile.cluster_id) {
+        return Err(AgentError::ClusterMismatch { enrolled: profile.cluster_id, configured });
     }
-    match token {
-        Some(token) if token.cluster_id != profile.cluster_id => {
-            Err(AgentError::ClusterMismatch { enrolled: profile.cluster_id, configured: token.cluster_id })
-        }
-        Some(_) => {
-            tracing::info!(agent = %profile.name, "already enrolled; the join token will be used only if the cluster no longer recognizes this agent");
-            Ok(profile)
-        }
-        None => Ok(profile),
+    if token.is_some() {
+        tracing::info!(agent = %profile.name, "already enrolled; the join token will be used only if the cluster no longer recognizes this agent");
     }
+    Ok(profile)
 }
 
 fn profile_from_token(token: &JoinToken, preferred_endpoints: &[Address]) -> Result<Profile, AgentError> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ca::{Bundle, EntrySpec, Identity, Pattern, Selector, TemplateValues};
-use types::{CertificateProfileName, MeshMode, Time};
+use types::{CertificateProfileName, Time};
 
 use crate::attest::{AttestOptions, accounts};
 use crate::common::clock::ClusterClock;
@@ -64,14 +64,6 @@ impl Workload {
     /// Returns the name of the entry's namespace.
     pub(crate) fn namespace(&self) -> &str {
         self.entry.split('/').nth(1).unwrap_or_default()
-    }
-}
-
-impl Registration {
-    /// Returns how traffic to the entry's SPIFFE ID is decided, or `None` if its processes may not ask about traffic.
-    #[must_use]
-    pub const fn mesh(&self) -> Option<MeshMode> {
-        self.spec.mesh
     }
 }
 

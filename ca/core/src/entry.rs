@@ -128,19 +128,12 @@ impl EntrySpec {
         }
         Ok(Self {
             spiffe_id: Template::parse(&format!("{}{path}", trust_domain.id()))?,
-            parent,
             selectors: selectors.iter().map(|text| Pattern::parse(text)).collect::<Result<_, _>>()?,
-            svid_ttl: SVID_TTL_DEFAULT,
             dns_names: dns_names
                 .iter()
                 .map(|text| Template::parse(text).map(Template::into_lowercase))
                 .collect::<Result<_, _>>()?,
-            hint: String::new(),
-            expires: None,
-            labels: Labels::default(),
-            federates_with: BTreeSet::new(),
-            mesh: None,
-            jwt_svid_ttl: None,
+            ..Self::new(&trust_domain.id(), parent, [])
         })
     }
 

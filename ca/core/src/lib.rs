@@ -70,5 +70,5 @@ pub use selector_pattern::Pattern;
 pub use selfsigned::{certificate_for_key, self_signed};
 pub use serial::Serial;
 pub use template::{Template, TemplateValues};
-pub use tls::{AcceptedPeers, BundleSource, SpiffeVerifier};
+pub use tls::{AcceptedPeers, SpiffeVerifier};
 pub use verify::{PeerRefusal, identify_expired_peer, verify_peer};

@@ -29,7 +29,12 @@ impl Serial {
     /// so that it is never zero or shorter than 20 bytes.
     #[must_use]
     pub fn from_random(random: [u8; 32]) -> Self {
-        Self::normalize(random)
+        let mut bytes = [0; 20];
+        bytes.iter_mut().zip(random).for_each(|(byte, source)| *byte = source);
+        if let Some(first) = bytes.first_mut() {
+            *first = *first & 0x7f | 0x40;
+        }
+        Self(bytes)
     }
 
     /// Creates the serial number of an SVID that is signed at `sequence` (`types::Sequence`) for the agent with the
@@ -40,16 +45,7 @@ impl Serial {
         let mut bytes = random;
         let tail = sequence.into_iter().chain(agent.0);
         bytes.iter_mut().skip(RANDOM_BYTES).zip(tail).for_each(|(byte, value)| *byte = value);
-        Self::normalize(bytes)
-    }
-
-    fn normalize(source: [u8; 32]) -> Self {
-        let mut bytes = [0; 20];
-        bytes.iter_mut().zip(source).for_each(|(byte, source)| *byte = source);
-        if let Some(first) = bytes.first_mut() {
-            *first = *first & 0x7f | 0x40;
-        }
-        Self(bytes)
+        Self::from_random(bytes)
     }
 
     /// Returns the serial number of a DER certificate, if it has Chancery's format.

@@ -55,9 +55,7 @@ impl<U: Upstream> WorkloadApi<U> {
         });
         Ok(Response::new(futures::stream::once(async { Ok(first) }).chain(rest).boxed()))
     }
-}
 
-impl<U: Upstream> WorkloadApi<U> {
     /// Returns a JWT-SVID for each of the caller's identities, or only for the requested one.
     async fn jwt_svids(
         &self,

@@ -114,7 +114,7 @@ impl ResponseBuilder for JwtBundlesBuilder {
 fn x509_svid(svid: &Svid, bundle: &[u8], hint: String) -> wire::X509svid {
     wire::X509svid {
         spiffe_id: svid.identity().spiffe_id.to_string(),
-        x509_svid: svid.chain_der(),
+        x509_svid: svid.chain().concat(),
         // The message needs a plaintext copy of the key, which goes only to the workload that owns it.
         x509_svid_key: svid.key().expose().to_vec(),
         bundle: bundle.to_vec(),

@@ -16,7 +16,7 @@ use super::{TrafficOutcome, TrafficRecord};
 /// A level of detail: the size that a table may reach at this level, and the step down to the next one.
 type Level = (usize, fn(&mut TrafficRecord));
 
-const LEVELS: [Level; 3] = [(16, drop_path), (48, drop_address), (112, drop_peer)];
+const LEVELS: [Level; 3] = [(16, TrafficRecord::drop_path), (48, drop_address), (112, drop_peer)];
 /// A summary covers many ticks, so a table of due traffic may be this many times as large.
 const DUE_SCALE: usize = 16;
 /// The memory that a record is charged in addition to its texts, including its share of a table.
@@ -140,7 +140,9 @@ impl Decision for TrafficRecord {
     }
 
     fn drop_path(&mut self) {
-        drop_path(self);
+        if let Some(http) = &mut self.http {
+            http.path = String::new();
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -156,12 +158,6 @@ fn take_turns<T>(lists: impl Iterator<Item: IntoIterator<Item = T>>) -> Vec<T> {
     let mut items: Vec<_> = lists.flat_map(|list| list.into_iter().enumerate()).collect();
     items.sort_by_key(|(turn, _)| *turn);
     items.into_iter().map(|(_, item)| item).collect()
-}
-
-fn drop_path(record: &mut TrafficRecord) {
-    if let Some(http) = &mut record.http {
-        http.path = String::new();
-    }
 }
 
 /// Keeps only the peer's identity, the outcome and the reason.

@@ -3,6 +3,7 @@
 
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use serde::{Deserialize, Serialize};
+use types::id::to_hex;
 use types::limits::PEER_CHAIN_MAX;
 use types::{ClusterId, Refusal, SpkiHash, Time};
 use webpki::{EndEntityCert, KeyUsage};
@@ -77,7 +78,6 @@ impl EvidenceVerifier for MachineRoots {
 /// Extracts the `cn`, `dns`, `uri`, `serial` and `sha256` attributes from a leaf certificate.
 fn leaf_attributes(leaf: &[u8]) -> Result<Attributes, String> {
     let (parsed, certificate) = (ParsedCertificate::parse(leaf)?, parse_x509(leaf)?);
-    let to_hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let common_names =
         certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok()).map(str::to_owned);
     let mut attributes = Attributes::from([

@@ -83,54 +83,97 @@ struct ParsedX509Key {
     x5c: Vec<String>,
 }
 
-/// The parsed fields of a JWK that verifies JWT-SVIDs.
+/// The parsed fields of a JWK that verifies tokens.
 #[derive(Deserialize)]
 struct ParsedJwtKey {
     kty: String,
     #[serde(rename = "use")]
-    usage: String,
-    kid: String,
+    usage: Option<String>,
+    kid: Option<String>,
     #[serde(flatten)]
     params: KeyParams,
 }
 
-pub(crate) fn write(bundle: &Bundle) -> Result<String, CaError> {
-    let document = Document {
-        keys: bundle
-            .roots
-            .iter()
-            .map(|root| key(root))
-            .chain(bundle.jwt_keys.iter().map(|key| Ok(to_jwt_jwk(key))))
-            .collect::<Result<_, _>>()?,
-        spiffe_sequence: bundle.sequence,
-        spiffe_refresh_hint: Some(bundle.refresh_hint.0 / 1_000),
-    };
-    serde_json::to_string_pretty(&document).map_err(bundle_error)
-}
+impl Bundle {
+    /// Encodes the bundle as a SPIFFE bundle document (a JWK set in JSON).
+    ///
+    /// # Errors
+    /// Returns [`CaError::Bundle`] if a root's key is not RSA, P-256, P-384 or P-521.
+    pub fn to_json(&self) -> Result<String, CaError> {
+        let document = Document {
+            keys: self
+                .roots
+                .iter()
+                .map(|root| key(root))
+                .chain(self.jwt_keys.iter().map(|key| Ok(to_jwt_jwk(key))))
+                .collect::<Result<_, _>>()?,
+            spiffe_sequence: self.sequence,
+            spiffe_refresh_hint: Some(self.refresh_hint.0 / 1_000),
+        };
+        serde_json::to_string_pretty(&document).map_err(bundle_error)
+    }
 
-/// Encodes a bundle map. It has no refresh hint, because consumers do not fetch it from an endpoint. Roots whose key
-/// cannot be encoded as a JWK are omitted.
-pub(crate) fn write_map<'a>(bundles: impl IntoIterator<Item = &'a Bundle>) -> String {
-    let document = |bundle: &Bundle| Document {
-        keys: bundle
-            .roots
-            .iter()
-            .filter_map(|root| key(root).ok())
-            .chain(bundle.jwt_keys.iter().map(to_jwt_jwk))
-            .collect(),
-        spiffe_sequence: bundle.sequence,
-        spiffe_refresh_hint: None,
-    };
-    let trust_domains = bundles.into_iter().map(|bundle| (bundle.trust_domain.to_string(), document(bundle))).collect();
-    serde_json::to_string_pretty(&BundleMap { trust_domains }).unwrap_or_else(|_| r#"{"trust_domains":{}}"#.to_owned())
-}
+    /// Encodes only the JWT keys as a plain JWK set (RFC 7517 §5), as the Workload API serves them to relying parties.
+    /// The keys have no `use`, because JWT libraries skip a key whose use is not `sig`. Like SPIRE's agent, this
+    /// indents by four spaces.
+    #[must_use]
+    pub fn jwt_jwks_json(&self) -> String {
+        let set = KeySet { keys: self.jwt_keys.iter().map(|key| Jwk { usage: "", ..to_jwt_jwk(key) }).collect() };
+        let mut json = Vec::new();
+        let written = set.serialize(&mut Serializer::with_formatter(&mut json, PrettyFormatter::with_indent(b"    ")));
+        written.ok().and_then(|()| String::from_utf8(json).ok()).unwrap_or_else(|| r#"{"keys":[]}"#.to_owned())
+    }
 
-/// Encodes the JWT keys as SPIRE's agent does: without `use`, and indented by four spaces.
-pub(crate) fn write_jwt(bundle: &Bundle) -> String {
-    let set = KeySet { keys: bundle.jwt_keys.iter().map(|key| Jwk { usage: "", ..to_jwt_jwk(key) }).collect() };
-    let mut json = Vec::new();
-    let written = set.serialize(&mut Serializer::with_formatter(&mut json, PrettyFormatter::with_indent(b"    ")));
-    written.ok().and_then(|()| String::from_utf8(json).ok()).unwrap_or_else(|| r#"{"keys":[]}"#.to_owned())
+    /// Encodes the JWT keys as a JWK set for OpenID Connect relying parties, which expect `use` to be `sig` (RFC 7517
+    /// §4.2).
+    #[must_use]
+    pub fn oidc_jwks_json(&self) -> String {
+        let to_oidc_jwk = |key: &JwtKey| Jwk { usage: SIGNATURE, alg: algorithm(&key.key), ..to_jwt_jwk(key) };
+        let set = KeySet { keys: self.jwt_keys.iter().map(to_oidc_jwk).collect() };
+        serde_json::to_string(&set).unwrap_or_else(|_| r#"{"keys":[]}"#.to_owned())
+    }
+
+    /// Encodes several bundles as a SPIFFE bundle map, keyed by trust domain, for programs that read bundles from a
+    /// file. It has no refresh hint, because consumers do not fetch it from an endpoint. Roots whose key cannot be
+    /// encoded as a JWK are omitted.
+    #[must_use]
+    pub fn map_json<'a>(bundles: impl IntoIterator<Item = &'a Self>) -> String {
+        let document = |bundle: &Bundle| Document {
+            keys: bundle
+                .roots
+                .iter()
+                .filter_map(|root| key(root).ok())
+                .chain(bundle.jwt_keys.iter().map(to_jwt_jwk))
+                .collect(),
+            spiffe_sequence: bundle.sequence,
+            spiffe_refresh_hint: None,
+        };
+        let trust_domains =
+            bundles.into_iter().map(|bundle| (bundle.trust_domain.to_string(), document(bundle))).collect();
+        serde_json::to_string_pretty(&BundleMap { trust_domains })
+            .unwrap_or_else(|_| r#"{"trust_domains":{}}"#.to_owned())
+    }
+
+    /// Parses a SPIFFE bundle document for the given trust domain.
+    ///
+    /// Unknown or unusable keys are skipped, as the specification requires. The sequence defaults to 0 and the refresh
+    /// hint to 5 minutes.
+    ///
+    /// # Errors
+    /// Returns [`CaError::Bundle`] if the input is not JSON, a parameter has the wrong type, or `keys` is missing.
+    pub fn from_json(trust_domain: TrustDomain, json: &str) -> Result<Self, CaError> {
+        if json.len() > MESSAGE_BYTES_MAX {
+            return Err(bundle_error(format!("it is longer than {MESSAGE_BYTES_MAX} bytes")));
+        }
+        let document: ParsedDocument = serde_json::from_str(json).map_err(bundle_error)?;
+        Ok(Self {
+            trust_domain,
+            sequence: document.spiffe_sequence.unwrap_or(0),
+            refresh_hint: document.spiffe_refresh_hint.map_or(BUNDLE_REFRESH_HINT, Millis::from_secs),
+            jwt_keys: document.keys.iter().filter_map(parse_jwt_key).collect(),
+            roots: document.keys.into_iter().filter_map(root).collect(),
+        })
+    }
 }
 
 /// Returns how many keys of a bundle document are for X.509-SVIDs or JWT-SVIDs, whether or not they are usable.
@@ -139,13 +182,6 @@ pub(crate) fn count_authorities(json: &str) -> usize {
     keys.iter()
         .filter(|key| matches!(key.get("use").and_then(|usage| usage.as_str()), Some(X509_SVID | JWT_SVID)))
         .count()
-}
-
-/// Encodes the JWT keys for OpenID Connect relying parties, which expect `use` to be `sig` (RFC 7517 §4.2).
-pub(crate) fn write_oidc(bundle: &Bundle) -> String {
-    let to_oidc_jwk = |key: &JwtKey| Jwk { usage: SIGNATURE, alg: algorithm(&key.key), ..to_jwt_jwk(key) };
-    let set = KeySet { keys: bundle.jwt_keys.iter().map(to_oidc_jwk).collect() };
-    serde_json::to_string(&set).unwrap_or_else(|_| r#"{"keys":[]}"#.to_owned())
 }
 
 /// Returns the JWS algorithm of an elliptic curve key, or `None` for an RSA key, which supports several.
@@ -157,20 +193,6 @@ const fn algorithm(key: &PublicKey) -> Option<&'static str> {
         PublicKey::Ed25519(_) => Some("EdDSA"),
         PublicKey::Rsa { .. } => None,
     }
-}
-
-pub(crate) fn read(trust_domain: TrustDomain, json: &str) -> Result<Bundle, CaError> {
-    if json.len() > MESSAGE_BYTES_MAX {
-        return Err(bundle_error(format!("it is longer than {MESSAGE_BYTES_MAX} bytes")));
-    }
-    let document: ParsedDocument = serde_json::from_str(json).map_err(bundle_error)?;
-    Ok(Bundle {
-        trust_domain,
-        sequence: document.spiffe_sequence.unwrap_or(0),
-        refresh_hint: document.spiffe_refresh_hint.map_or(BUNDLE_REFRESH_HINT, Millis::from_secs),
-        jwt_keys: document.keys.iter().filter_map(parse_jwt_key).collect(),
-        roots: document.keys.into_iter().filter_map(root).collect(),
-    })
 }
 
 fn key(root: &[u8]) -> Result<Jwk, CaError> {
@@ -216,10 +238,10 @@ fn to_jwt_jwk(key: &JwtKey) -> Jwk {
 fn parse_jwt_key(value: &serde_json::Value) -> Option<JwtKey> {
     let ParsedJwtKey { kty, usage, kid, params } = ParsedJwtKey::deserialize(value).ok()?;
     // JWT-SVID §3 does not allow EdDSA.
-    if usage != JWT_SVID || kid.is_empty() || kty == "OKP" {
+    if usage.as_deref() != Some(JWT_SVID) || kty == "OKP" {
         return None;
     }
-    public_key(&kty, params).map(|key| JwtKey { key_id: kid, key })
+    Some(JwtKey { key_id: kid.filter(|kid| !kid.is_empty())?, key: public_key(&kty, params)? })
 }
 
 /// Parses the signing keys from an OpenID Connect issuer's JWK set (RFC 7517 §5) and skips all other keys. A key
@@ -232,18 +254,9 @@ pub fn read_oidc_keys(json: &str) -> Result<Vec<JwtKey>, CaError> {
     struct OidcKeySet {
         keys: Vec<serde_json::Value>,
     }
-    #[derive(Deserialize)]
-    struct OidcJwk {
-        kty: String,
-        #[serde(rename = "use")]
-        usage: Option<String>,
-        kid: Option<String>,
-        #[serde(flatten)]
-        params: KeyParams,
-    }
     let OidcKeySet { keys } = serde_json::from_str(json.trim_start_matches('\u{feff}')).map_err(bundle_error)?;
     let parse_key = |value: serde_json::Value| {
-        let OidcJwk { kty, usage, kid, params } = serde_json::from_value(value).ok()?;
+        let ParsedJwtKey { kty, usage, kid, params } = serde_json::from_value(value).ok()?;
         let is_for_signing = usage.is_none_or(|usage| usage == SIGNATURE);
         let key = public_key(&kty, params).filter(|key| is_for_signing && key.has_supported_size())?;
         Some(JwtKey { key_id: kid.unwrap_or_default(), key })

@@ -14,7 +14,7 @@ use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 
 pub use self::jwks::read_oidc_keys;
 use crate::parsed::{KeyKind, ParsedCertificate, key_kind, rsa_key_numbers};
-use crate::{Authority, CaError, jwt};
+use crate::{Authority, jwt};
 
 /// The roots and JWT keys of one trust domain at one sequence number.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -96,45 +96,6 @@ impl Bundle {
     pub fn roots_pem(&self) -> String {
         self.roots.iter().map(|root| certificate_pem(root)).collect()
     }
-
-    /// Encodes the bundle as a SPIFFE bundle document (a JWK set in JSON).
-    ///
-    /// # Errors
-    /// Returns [`CaError::Bundle`] if a root's key is not RSA, P-256, P-384 or P-521.
-    pub fn to_json(&self) -> Result<String, CaError> {
-        jwks::write(self)
-    }
-
-    /// Encodes only the JWT keys as a plain JWK set (RFC 7517 §5), as the Workload API serves them to relying parties.
-    /// The keys have no `use`, because JWT libraries skip a key whose use is not `sig`.
-    #[must_use]
-    pub fn jwt_jwks_json(&self) -> String {
-        jwks::write_jwt(self)
-    }
-
-    /// Encodes the JWT keys as a JWK set for OpenID Connect relying parties.
-    #[must_use]
-    pub fn oidc_jwks_json(&self) -> String {
-        jwks::write_oidc(self)
-    }
-
-    /// Encodes several bundles as a SPIFFE bundle map, keyed by trust domain, for programs that read bundles from a
-    /// file.
-    #[must_use]
-    pub fn map_json<'a>(bundles: impl IntoIterator<Item = &'a Self>) -> String {
-        jwks::write_map(bundles)
-    }
-
-    /// Parses a SPIFFE bundle document for the given trust domain.
-    ///
-    /// Unknown or unusable keys are skipped, as the specification requires. The sequence defaults to 0 and the refresh
-    /// hint to 5 minutes.
-    ///
-    /// # Errors
-    /// Returns [`CaError::Bundle`] if the input is not JSON, a parameter has the wrong type, or `keys` is missing.
-    pub fn from_json(trust_domain: TrustDomain, json: &str) -> Result<Self, CaError> {
-        jwks::read(trust_domain, json)
-    }
 }
 
 /// Encodes a DER certificate as PEM.
@@ -150,20 +111,15 @@ pub struct Bundles {
 }
 
 impl Bundles {
-    /// Builds the trust anchors from bundles. If two bundles have the same trust domain, the later one wins.
+    /// Builds the trust anchors from bundles. If two bundles have the same trust domain, the later one wins. Roots
+    /// that are not CA certificates are skipped.
     #[must_use]
     pub fn new(bundles: impl IntoIterator<Item = Bundle>) -> Self {
-        let mut result = Self::default();
-        for bundle in bundles {
-            result.insert(&bundle);
+        let mut anchors = BTreeMap::new();
+        for Bundle { trust_domain, roots, .. } in bundles {
+            anchors.insert(trust_domain, roots.iter().filter_map(|root| to_trust_anchor(root)).collect());
         }
-        result
-    }
-
-    /// Replaces the anchors of the bundle's trust domain. Roots that are not CA certificates are skipped.
-    pub fn insert(&mut self, bundle: &Bundle) {
-        let anchors = bundle.roots.iter().filter_map(|root| to_trust_anchor(root)).collect();
-        self.anchors.insert(bundle.trust_domain.clone(), anchors);
+        Self { anchors }
     }
 
     pub(crate) fn anchors(&self, trust_domain: &TrustDomain) -> Option<&[TrustAnchor<'static>]> {

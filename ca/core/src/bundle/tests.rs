@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::testkit::{NOW, TestCa};
-use crate::{AuthorityState, Step};
+use crate::{AuthorityState, CaError, Step};
 
 fn to_json_value(bundle: &Bundle) -> Value {
     serde_json::from_str(&bundle.to_json().expect("writes")).expect("JSON")

@@ -125,7 +125,7 @@ fn authority_spec<'a>(
     serial: Serial,
     validity: Range<Time>,
 ) -> CertificateSpec<'a> {
-    let key_id: String = key.key_identifier().iter().map(|byte| format!("{byte:02x}")).collect();
+    let key_id = types::id::to_hex(&key.key_identifier());
     let subject = der::name([
         (attribute::ORGANIZATION, UTF8_STRING, "Chancery"),
         // Java would apply DNS name constraints to a common name that could be a host name.

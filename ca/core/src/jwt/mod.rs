@@ -300,10 +300,16 @@ impl<'a> UnverifiedToken<'a> {
         keys.iter().filter(is_candidate).take(ISSUER_KEYS_TRIED_MAX).find(has_signed)
     }
 
-    /// Returns whether the `aud` claim has `audience`.
+    /// Returns true if the `aud` claim, a string or a list of strings (RFC 7519 §4.1.3), contains `audience`. An empty
+    /// audience never matches.
     #[must_use]
     pub fn is_for(&self, audience: &str) -> bool {
-        has_audience(audience, self.claims.get("aud"))
+        let is_match = |value: &Value| !audience.is_empty() && value.as_str() == Some(audience);
+        match self.claims.get("aud") {
+            Some(Value::Array(values)) => values.iter().any(is_match),
+            Some(value) => is_match(value),
+            None => false,
+        }
     }
 
     /// Checks that the token is valid at `now`, and returns its expiry time.
@@ -352,17 +358,6 @@ fn encode(part: &Value) -> String {
 #[must_use]
 pub fn decode<T: serde::de::DeserializeOwned>(part: &str) -> Option<T> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
-}
-
-/// Returns true if the `aud` claim, a string or a list of strings (RFC 7519 §4.1.3), contains `audience`. An empty
-/// audience never matches.
-fn has_audience(audience: &str, claim: Option<&Value>) -> bool {
-    let is_match = |value: &Value| !audience.is_empty() && value.as_str() == Some(audience);
-    match claim {
-        Some(Value::Array(values)) => values.iter().any(is_match),
-        Some(value) => is_match(value),
-        None => false,
-    }
 }
 
 /// Parses a NumericDate: seconds since 1970, possibly fractional (RFC 7519 §2).

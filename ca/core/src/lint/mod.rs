@@ -42,8 +42,6 @@ pub struct LintFailure(pub &'static str);
 pub struct AuthorityInfo {
     /// SHA-256 of the SPKI.
     pub key: SpkiHash,
-    /// Start of the validity period.
-    pub not_before: Time,
     /// End of the validity period.
     pub not_after: Time,
 }
@@ -66,7 +64,7 @@ pub fn check_authority(der: &[u8], trust_domain: &TrustDomain) -> Result<Authori
     ])?;
     let validity = cert.not_before..cert.not_after;
     lint(der.to_vec(), &CertificateSpec::authority(&key, serial, validity, cert.subject, trust_domain), None, true)?;
-    Ok(AuthorityInfo { key: spki_hash(&cert.spki), not_before: cert.not_before, not_after: cert.not_after })
+    Ok(AuthorityInfo { key: spki_hash(&cert.spki), not_after: cert.not_after })
 }
 
 /// Lints a certificate that `issuer` signed, or else a self-signed one.

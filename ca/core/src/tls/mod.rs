@@ -14,31 +14,16 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, PeerIncompatible, SignatureScheme,
 };
-use types::{SpiffeId, Time, TrustDomain};
+use types::{SpiffeId, Time};
 
 pub use self::web::WebVerifier;
 use crate::{Bundles, PeerRefusal, verify_peer};
-
-/// Supplies the current bundles for each handshake, since they change during the verifier's lifetime.
-pub trait BundleSource: std::fmt::Debug + Send + Sync {
-    /// Returns the latest bundles.
-    fn bundles(&self) -> Arc<Bundles>;
-}
-
-/// A fixed set of bundles.
-impl BundleSource for Arc<Bundles> {
-    fn bundles(&self) -> Arc<Bundles> {
-        Self::clone(self)
-    }
-}
 
 /// The peers that a verifier accepts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AcceptedPeers {
     /// Any workload from a trust domain whose bundle is available.
     Any,
-    /// Any workload from this trust domain.
-    TrustDomain(TrustDomain),
     /// Only these SPIFFE IDs.
     Ids(BTreeSet<SpiffeId>),
 }
@@ -47,7 +32,6 @@ impl AcceptedPeers {
     fn allows(&self, id: &SpiffeId) -> bool {
         match self {
             Self::Any => true,
-            Self::TrustDomain(domain) => id.trust_domain() == domain,
             Self::Ids(ids) => ids.contains(id),
         }
     }
@@ -56,7 +40,7 @@ impl AcceptedPeers {
 /// Verifies the X.509-SVID of an mTLS peer, on both the client and the server side.
 #[derive(Debug)]
 pub struct SpiffeVerifier {
-    bundles: Box<dyn BundleSource>,
+    bundles: Arc<Bundles>,
     accept: AcceptedPeers,
     provider: Arc<CryptoProvider>,
 }
@@ -64,8 +48,8 @@ pub struct SpiffeVerifier {
 impl SpiffeVerifier {
     /// Creates a verifier for `ClientConfig::dangerous` and `ServerConfig::with_client_cert_verifier`.
     #[must_use]
-    pub fn new(bundles: impl BundleSource + 'static, accept: AcceptedPeers) -> Arc<Self> {
-        Arc::new(Self { bundles: Box::new(bundles), accept, provider: crypto::tls::provider() })
+    pub fn new(bundles: Arc<Bundles>, accept: AcceptedPeers) -> Arc<Self> {
+        Arc::new(Self { bundles, accept, provider: crypto::tls::provider() })
     }
 
     /// Verifies a chain (leaf first) and returns its SPIFFE ID if the peer is accepted. Call this after a handshake to
@@ -74,7 +58,7 @@ impl SpiffeVerifier {
     /// # Errors
     /// Returns a rustls certificate error, which wraps a [`PeerRefusal`] if rustls has no matching variant.
     pub fn verify(&self, chain: &[CertificateDer<'_>], now: Time) -> Result<SpiffeId, rustls::Error> {
-        let id = verify_peer(chain, &self.bundles.bundles(), now).map_err(to_rustls_error)?;
+        let id = verify_peer(chain, &self.bundles, now).map_err(to_rustls_error)?;
         if self.accept.allows(&id) {
             return Ok(id);
         }

@@ -93,9 +93,6 @@ fn either_side_rejects_unaccepted_peer() {
     let refused = Err(CertificateError::ApplicationVerificationFailure.into());
     assert_eq!(handshake(identity(&test_ca), identity(&test_ca), only_other(), any(), NOW), refused);
     assert_eq!(handshake(identity(&test_ca), identity(&test_ca), any(), only_other(), NOW), refused);
-    let domain = TrustDomain::parse("partner.org").expect("valid trust domain");
-    let partners = SpiffeVerifier::new(bundles(&test_ca), AcceptedPeers::TrustDomain(domain));
-    assert_eq!(handshake(identity(&test_ca), identity(&test_ca), any(), partners, NOW), refused);
 }
 
 #[test]

@@ -9,11 +9,10 @@ use kernel::node::unsealed::{StateView, effective_time};
 use kernel::pipeline::agent_calls::calling_agent;
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::join_tokens::{authenticate_join_token, parse_join_token};
-use kernel::pipeline::mutation::Mutation;
-use kernel::pipeline::query::Query;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::pipeline::target::Target;
 use kernel::pipeline::watch_stream::watch_stream;
-use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
@@ -38,7 +37,7 @@ impl Mutation<CaFeature> for wire::RedeemTokenRequest {
         authenticate_join_token(state, proof, &self.token)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let token = parse_join_token(&self.token)?;
         let spki = context
             .caller
@@ -52,7 +51,7 @@ impl Mutation<CaFeature> for wire::RedeemTokenRequest {
         }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, reply: &Reply) -> Result<wire::Agent, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::Agent, Refusal> {
         match reply {
             Reply::Agent(name) => agent_response(context.state, name),
             _ => Err(Refusal::new(Reason::Internal, "redeeming the join token did not enroll an agent")),
@@ -67,14 +66,12 @@ impl Mutation<CaFeature> for wire::RevokeAgentRequest {
         resource_name::agent(&self.name).map(Target::Agent)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(
-            &self.etag,
-            Command::Agent(AgentCommand::Revoke { name: resource_name::agent(&self.name)?, ban: true }),
-        )
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let name = resource_name::agent(&self.name)?;
+        context.require_etag(&self.etag, Command::Agent(AgentCommand::Revoke { name, ban: true }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Agent, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Agent, Refusal> {
         agent_response(context.state, &resource_name::agent(&self.name)?)
     }
 }
@@ -86,11 +83,9 @@ impl Mutation<CaFeature> for wire::DeleteAgentRequest {
         resource_name::agent(&self.name).map(Target::Agent)
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(
-            &self.etag,
-            Command::Agent(AgentCommand::Revoke { name: resource_name::agent(&self.name)?, ban: false }),
-        )
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let name = resource_name::agent(&self.name)?;
+        context.require_etag(&self.etag, Command::Agent(AgentCommand::Revoke { name, ban: false }))
     }
 }
 
@@ -108,7 +103,7 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
         is_known.then_some(wire::AckBundleResponse {})
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let agent = calling_agent(context.caller)?;
         // `apply` checks this too, but its refusal would cost a log entry.
         let latest = context.state.bundle_sequence();
@@ -125,7 +120,7 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
 }
 
 impl Query<CaFeature> for wire::ListAgentsRequest {
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListAgentsResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListAgentsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| AgentName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
         let page = list_page(&self.filter, "chancery.ca.v1.Agent", size, after, |after, size| {
@@ -138,13 +133,13 @@ impl Query<CaFeature> for wire::ListAgentsRequest {
 
 impl Query<CaFeature, ServerStreaming> for wire::WatchRequest {
     /// Local, so that an agent can keep watching a node that has lost its quorum.
-    const CONSISTENCY: query::Consistency = query::Consistency::Local;
+    const CONSISTENCY: Consistency = Consistency::Local;
 
     fn target(&self, _state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
         calling_agent(caller).map(Target::Agent)
     }
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let agent = calling_agent(context.caller)?;
         let mut watch = crate::handlers::identity::agent_watch::AgentWatch::new(agent, context.caller.clone());
         let registration =

@@ -2,9 +2,8 @@
 
 use audit::Detail;
 use kernel::keystore::api_root;
-use kernel::pipeline::mutation::Mutation;
-use kernel::pipeline::query::{Query, trim};
-use kernel::pipeline::{mutation, query};
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext, trim};
 use kernel::request_fields;
 use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
@@ -16,7 +15,7 @@ use types::{Reason, Refusal, SpkiHash};
 use crate::CaFeature;
 
 impl Query<CaFeature> for wire::GetApiTlsRequest {
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ApiTls, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ApiTls, Detail), Refusal> {
         Ok((api_tls_response(&context.state)?, Detail::new()))
     }
 }
@@ -24,12 +23,12 @@ impl Query<CaFeature> for wire::GetApiTlsRequest {
 impl Mutation<CaFeature> for wire::PrepareApiRootRequest {
     request_fields!(dry);
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let root = api_root::generate(context.keyring, context.state)?;
         Ok(Command::ApiTls(ApiTlsCommand::Prepare(root)))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {
         api_tls_response(context.state)
     }
 }
@@ -37,7 +36,7 @@ impl Mutation<CaFeature> for wire::PrepareApiRootRequest {
 impl Mutation<CaFeature> for wire::ActivateApiRootRequest {
     request_fields!(dry);
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let id = SpkiHash::from_hex(&self.id.to_ascii_lowercase()).ok_or_else(|| {
             let message = "`id` must be the 64 hexadecimal digits that `chancery ca root describe` shows";
             Refusal::invalid(message)
@@ -45,7 +44,7 @@ impl Mutation<CaFeature> for wire::ActivateApiRootRequest {
         Ok(Command::ApiTls(ApiTlsCommand::Activate(id)))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {
         api_tls_response(context.state)
     }
 }
@@ -57,11 +56,11 @@ impl Mutation<CaFeature> for wire::SetApiNamesRequest {
         trim(&mut self.names, API_NAMES_MAX);
     }
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::ApiTls(ApiTlsCommand::SetNames(self.names.clone())))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {
         api_tls_response(context.state)
     }
 }

@@ -10,9 +10,8 @@ use kernel::common::resource_name;
 use kernel::node::Node;
 use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time, expiry_time};
 use kernel::pipeline::authn::{Caller, Credentials, join_token_caller};
-use kernel::pipeline::mutation::{Mutation, Prepared};
-use kernel::pipeline::query::Query;
-use kernel::pipeline::{mutation, query};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
+use kernel::pipeline::query::{Query, QueryContext};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
@@ -75,12 +74,9 @@ fn status(row: &rows::Attestor) -> wire::AttestorStatus {
 
 fn from_wire(attestor: &wire::Attestor) -> Result<Attestor, Refusal> {
     let trusted = match attestor.trust_source.clone() {
-        Some(attestor::TrustSource::Issuer(wire::TokenIssuer {
-            issuer,
-            audience,
-            jwks,
-            use_discovery: discovered,
-        })) => TrustSource::Issuer(TokenIssuer { issuer, audience, keys: jwks, uses_discovery: discovered }),
+        Some(attestor::TrustSource::Issuer(wire::TokenIssuer { issuer, audience, jwks, use_discovery })) => {
+            TrustSource::Issuer(TokenIssuer { issuer, audience, keys: jwks, uses_discovery: use_discovery })
+        }
         Some(attestor::TrustSource::Roots(wire::X509PopRoots { certificates })) => {
             TrustSource::Roots(MachineRoots { roots: certificates })
         }
@@ -135,13 +131,13 @@ impl Mutation<CaFeature> for wire::SetAttestorRequest {
         Ok(Prepared::default())
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let requested = self.attestor.clone().unwrap_or_default();
         let (name, attestor) = (resource_name::attestor(&requested.name)?, Box::new(from_wire(&requested)?));
         context.require_etag(&requested.etag, Command::Attestor(AttestorCommand::Set { name, attestor }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Attestor, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Attestor, Refusal> {
         let name = resource_name::attestor(&self.attestor.clone().unwrap_or_default().name)?;
         let row = context.state.attestor(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Attestor, &name))?;
         Ok(to_wire(context.state, &name, row))
@@ -151,19 +147,14 @@ impl Mutation<CaFeature> for wire::SetAttestorRequest {
 impl Mutation<CaFeature> for wire::DeleteAttestorRequest {
     request_fields!(dry);
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(
-            &self.etag,
-            Command::Attestor(AttestorCommand::Delete { name: resource_name::attestor(&self.name)? }),
-        )
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let name = resource_name::attestor(&self.name)?;
+        context.require_etag(&self.etag, Command::Attestor(AttestorCommand::Delete { name }))
     }
 }
 
 impl Query<CaFeature> for wire::ListAttestorsRequest {
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::ListAttestorsResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| AttestorName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
         let page = list_page(&self.filter, "chancery.ca.v1.Attestor", size, after, |after, size| {
@@ -274,7 +265,7 @@ impl Mutation<CaFeature> for wire::AttestRequest {
         Err(Refusal::new(Reason::AlreadyExists, message))
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let now = effective_time(context.state);
         let VerifiedApplicant { name, row, applicant, attested } =
             verify_evidence(context.state, self, context.caller, expiry_time(context.state))?;
@@ -289,7 +280,7 @@ impl Mutation<CaFeature> for wire::AttestRequest {
         }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, reply: &Reply) -> Result<wire::Agent, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::Agent, Refusal> {
         match reply {
             Reply::Agent(name) => agent_response(context.state, name),
             _ => Err(Refusal::new(Reason::Internal, "attestation did not enroll an agent")),

@@ -4,9 +4,8 @@ use ::ca::{Authority, AuthorityState};
 use audit::Detail;
 use kernel::common::resource_name;
 use kernel::node::unsealed::effective_time;
-use kernel::pipeline::mutation::Mutation;
-use kernel::pipeline::query::{Consistency, Query};
-use kernel::pipeline::{mutation, query};
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::request_fields;
 use kernel::wire::time::{duration, timestamp};
 use proto::ca::v1 as wire;
@@ -55,7 +54,7 @@ fn svid_root(state: &State) -> wire::SvidRoot {
 }
 
 impl Query<CaFeature> for wire::GetSvidRootRequest {
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::SvidRoot, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::SvidRoot, Detail), Refusal> {
         Ok((svid_root(&context.state), Detail::new()))
     }
 }
@@ -63,12 +62,12 @@ impl Query<CaFeature> for wire::GetSvidRootRequest {
 impl Mutation<CaFeature> for wire::SetSvidRootRequest {
     request_fields!(dry);
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let issuer = (!self.issuer.is_empty()).then(|| resource_name::certificate_issuer(&self.issuer)).transpose()?;
         Ok(Command::Authority(AuthorityCommand::SetIssuer(issuer)))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::SvidRoot, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::SvidRoot, Refusal> {
         Ok(svid_root(context.state))
     }
 }
@@ -76,7 +75,7 @@ impl Mutation<CaFeature> for wire::SetSvidRootRequest {
 impl Query<CaFeature> for wire::GetBundleRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Bundle, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::Bundle, Detail), Refusal> {
         let bundle = bundle(&context.state)?;
         let detail = Detail::new().count("sequence", bundle.sequence);
         Ok((bundle, detail))
@@ -86,10 +85,7 @@ impl Query<CaFeature> for wire::GetBundleRequest {
 impl Query<CaFeature> for wire::ListAuthoritiesRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
 
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::ListAuthoritiesResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let now = effective_time(&context.state);
         let authorities =
             context.state.authorities().map(|authority| ca::authority(&context.state, authority, now)).collect();
@@ -100,15 +96,11 @@ impl Query<CaFeature> for wire::ListAuthoritiesRequest {
 impl Mutation<CaFeature> for wire::RotateAuthoritiesRequest {
     request_fields!(dry);
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::Authority(AuthorityCommand::Rotate))
     }
 
-    fn response(
-        &self,
-        context: &mutation::MutationContext<'_>,
-        _reply: &Reply,
-    ) -> Result<wire::RotateAuthoritiesResponse, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let now = effective_time(context.state);
         let rotating = context
             .state
@@ -122,14 +114,14 @@ impl Mutation<CaFeature> for wire::RotateAuthoritiesRequest {
 impl Mutation<CaFeature> for wire::TaintAuthorityRequest {
     request_fields!(dry);
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::Authority(AuthorityCommand::Taint {
             authority: resource_name::authority(&self.name)?,
             force: self.force,
         }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Authority, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Authority, Refusal> {
         let key = resource_name::authority(&self.name)?;
         let stored = context.state.authority(&key).ok_or_else(|| Refusal::not_found(ResourceKind::Authority, &key))?;
         Ok(ca::authority(context.state, stored, effective_time(context.state)))

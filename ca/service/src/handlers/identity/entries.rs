@@ -6,11 +6,10 @@ use kernel::common::resource_name;
 use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::authz::reauthorize;
-use kernel::pipeline::mutation::Mutation;
-use kernel::pipeline::query::Query;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::pipeline::target::Target;
 use kernel::pipeline::watch_stream::{WatchCheck, watch_stream};
-use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
@@ -66,7 +65,7 @@ impl Mutation<CaFeature> for wire::CreateEntryRequest {
         require_entry(self.entry.as_ref()).and_then(ca::parse_entry_body).map(entry_settings).unwrap_or_default()
     }
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::Entry(EntryCommand::Create {
             namespace: resource_name::namespace(&self.parent)?,
             name: EntryName::parse(&self.entry_id).map_err(resource_name::invalid_name)?,
@@ -74,7 +73,7 @@ impl Mutation<CaFeature> for wire::CreateEntryRequest {
         }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Entry, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Entry, Refusal> {
         entry_response(context.state, &format!("{}/entries/{}", self.parent, self.entry_id))
     }
 }
@@ -91,7 +90,7 @@ impl Mutation<CaFeature> for wire::UpdateEntryRequest {
         current.and_then(|current| ca::apply_entry_update(self, current)).map(entry_settings).unwrap_or_default()
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let entry = require_entry(self.entry.as_ref())?;
         let (namespace, name) = resource_name::entry(&entry.name)?;
         let current = find_entry(context.state, &namespace, &name)?;
@@ -100,7 +99,7 @@ impl Mutation<CaFeature> for wire::UpdateEntryRequest {
         Ok(Command::Entry(EntryCommand::Update { namespace, name, body }))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Entry, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Entry, Refusal> {
         entry_response(context.state, &require_entry(self.entry.as_ref())?.name)
     }
 }
@@ -112,7 +111,7 @@ impl Mutation<CaFeature> for wire::DeleteEntryRequest {
         resource_name::entry(&self.name).map(|(ns, entry)| Target::Entry(ns, entry))
     }
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = resource_name::entry(&self.name)?;
         if let Some(entry) = context.state.entry(&namespace, &name) {
             check_etag(context.state, &self.etag, entry.revision())?;
@@ -126,7 +125,7 @@ impl Query<CaFeature> for wire::GetEntryRequest {
         resource_name::entry(&self.name).map(|(ns, entry)| Target::Entry(ns, entry))
     }
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Entry, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::Entry, Detail), Refusal> {
         Ok((entry_response(&context.state, &self.name)?, Detail::new()))
     }
 }
@@ -136,7 +135,7 @@ impl Query<CaFeature> for wire::ListEntriesRequest {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListEntriesResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListEntriesResponse, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         let after = page::parse_token(&self.page_token, |text| EntryName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
@@ -149,13 +148,13 @@ impl Query<CaFeature> for wire::ListEntriesRequest {
 }
 
 impl Query<CaFeature, ServerStreaming> for wire::WatchEntriesRequest {
-    const CONSISTENCY: query::Consistency = query::Consistency::Local;
+    const CONSISTENCY: Consistency = Consistency::Local;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let (ns, caller) = (resource_name::namespace(&self.parent)?, context.caller.clone());
         context.state.namespace(&ns).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &ns))?;
         let mut last_sent: Option<StateView> = None;

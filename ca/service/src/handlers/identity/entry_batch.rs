@@ -5,6 +5,7 @@ use kernel::common::resource_name;
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::trim;
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use prost::Message as _;
@@ -22,9 +23,9 @@ impl Mutation<CaFeature> for wire::BatchWriteEntriesRequest {
     request_fields!(dry);
 
     fn trim(&mut self) {
-        trim_changes(&mut self.deletes);
-        trim_changes(&mut self.updates);
-        trim_changes(&mut self.creates);
+        trim(&mut self.deletes, limits::ENTRY_BATCH_MAX);
+        trim(&mut self.updates, limits::ENTRY_BATCH_MAX);
+        trim(&mut self.creates, limits::ENTRY_BATCH_MAX);
     }
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -61,11 +62,7 @@ impl Mutation<CaFeature> for wire::BatchWriteEntriesRequest {
         Ok(Command::Entry(EntryCommand::WriteBatch(builder.batch)))
     }
 
-    fn response(
-        &self,
-        context: &MutationContext<'_>,
-        reply: &Reply,
-    ) -> Result<wire::BatchWriteEntriesResponse, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<Self::Output, Refusal> {
         let updated = self.updates.iter().map(|change| change.response(context, reply));
         let created = self.creates.iter().map(|change| change.response(context, reply));
         // Limit the response size. If this is a retry, some registration entries may have grown or been deleted since
@@ -89,12 +86,6 @@ fn item_accesses<M: Mutation<CaFeature>>(changes: &[M], state: &State, caller: &
         (target.containing_namespace() == batch.containing_namespace()).then(|| change.accesses(state, caller, &target))
     };
     changes.iter().filter_map(accesses).flatten().collect()
-}
-
-/// Truncates `changes` to one more than the limit, so that an oversized batch is still rejected.
-fn trim_changes<T>(changes: &mut Vec<T>) {
-    changes.truncate(limits::ENTRY_BATCH_MAX + 1);
-    changes.shrink_to_fit();
 }
 
 /// Collects validated changes into an `EntryBatch`.

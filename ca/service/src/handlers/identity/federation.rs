@@ -4,9 +4,8 @@ use ::ca::federation::parse_bundle;
 use ::ca::{Endpoint, EndpointProfile};
 use audit::Detail;
 use kernel::common::etag::etag;
-use kernel::pipeline::mutation::Mutation;
-use kernel::pipeline::query::Query;
-use kernel::pipeline::{mutation, query};
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
@@ -71,7 +70,7 @@ fn endpoint(relationship: &wire::Relationship) -> Result<Option<Endpoint>, Refus
 impl Mutation<CaFeature> for wire::SetRelationshipRequest {
     request_fields!(dry);
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let relationship = self.relationship.clone().unwrap_or_default();
         let change = FederationCommand::Set {
             trust_domain: parse_trust_domain(&relationship.trust_domain)?,
@@ -81,7 +80,7 @@ impl Mutation<CaFeature> for wire::SetRelationshipRequest {
         context.require_etag(&relationship.etag, Command::Federation(change))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Relationship, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Relationship, Refusal> {
         let name = parse_trust_domain(&self.relationship.clone().unwrap_or_default().trust_domain)?;
         let row =
             context.state.federation(&name).ok_or_else(|| Refusal::not_found(ResourceKind::TrustDomain, &name))?;
@@ -92,17 +91,14 @@ impl Mutation<CaFeature> for wire::SetRelationshipRequest {
 impl Mutation<CaFeature> for wire::DeleteRelationshipRequest {
     request_fields!(dry);
 
-    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let trust_domain = parse_trust_domain(&self.trust_domain)?;
         context.require_etag(&self.etag, Command::Federation(FederationCommand::Delete { trust_domain }))
     }
 }
 
 impl Query<CaFeature> for wire::ListRelationshipsRequest {
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::ListRelationshipsResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| TrustDomain::parse(text).ok())?;
         let size = page::size(self.page_size)?;
         let page = list_page(&self.filter, "chancery.ca.v1.Relationship", size, after, |after, size| {

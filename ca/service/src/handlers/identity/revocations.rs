@@ -5,10 +5,9 @@ use audit::Detail;
 use kernel::common::resource_name;
 use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{Mutation, is_admin};
-use kernel::pipeline::query::Query;
+use kernel::pipeline::mutation::{Mutation, MutationContext, is_admin};
+use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
-use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
@@ -46,7 +45,7 @@ macro_rules! impl_revocation_mutation {
                 resource_name::namespace(&self.parent).map(Target::Namespace)
             }
 
-            fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+            fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
                 Ok(Command::Revocation(RevocationCommand {
                     namespace: resource_name::namespace(&self.parent)?,
                     target: $target(self)?,
@@ -56,11 +55,7 @@ macro_rules! impl_revocation_mutation {
                 }))
             }
 
-            fn response(
-                &self,
-                context: &mutation::MutationContext<'_>,
-                reply: &Reply,
-            ) -> Result<wire::Revocation, Refusal> {
+            fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::Revocation, Refusal> {
                 let (ns, target) = (resource_name::namespace(&self.parent)?, $target(self)?);
                 let row = context.state.revocations(&ns).find(|(stored, _)| **stored == target);
                 let revoked_token_count = if let Reply::Count(count) = reply { *count } else { 0 };
@@ -87,10 +82,7 @@ impl Query<CaFeature> for wire::ListRevocationsRequest {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
 
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::ListRevocationsResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         let after = page::parse_token(&self.page_token, |text| RevocationTarget::parse(text).ok())?;
         let size = page::size(self.page_size)?;

@@ -18,8 +18,7 @@ use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
 use kernel::pipeline::agent_calls::check_node_selectors;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::authz::reauthorize;
-use kernel::pipeline::query;
-use kernel::pipeline::query::{Query, trim};
+use kernel::pipeline::query::{Query, QueryContext, trim};
 use kernel::pipeline::relay::RelayedQuery;
 use kernel::pipeline::target::Target;
 use kernel::wire::time::timestamp;
@@ -79,10 +78,7 @@ impl Query<CaFeature> for wire::IssueX509SvidRequest {
         resource_name::entry(&self.entry).map(|(ns, entry)| Target::Entry(ns, entry))
     }
 
-    async fn execute(
-        self,
-        context: &query::QueryContext<'_>,
-    ) -> Result<(wire::IssueX509SvidResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         // Validate sizes before the request enters the signing queue.
         let values = TemplateValues::new(self.variables)?;
         let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
@@ -145,7 +141,7 @@ impl Query<CaFeature> for wire::IssueJwtSvidRequest {
         resource_name::entry(&self.entry).map(|(ns, entry)| Target::Entry(ns, entry))
     }
 
-    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::IssueJwtSvidResponse, Detail), Refusal> {
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::IssueJwtSvidResponse, Detail), Refusal> {
         ::ca::jwt::check_audience(&self.audience)?;
         let values = TemplateValues::new(self.variables)?;
         let audience = self.audience.join(" ");

@@ -107,8 +107,8 @@ fn order(urls: &Urls, order: &AcmeOrder) -> Option<Response> {
     let identifiers: Vec<Value> = order.identifiers.iter().map(|name| identifier(name)).collect();
     let authorizations = (0..identifiers.len()).map(|index| urls.of(Resource::Authorization(id, index)));
     let authorizations: Vec<String> = authorizations.collect();
-    let serial = Some(order.certificate_serial.as_str()).filter(|serial| !serial.is_empty());
-    let certificate = serial.and_then(ca::Serial::from_hex).map(|serial| urls.of(Resource::Certificate(serial)));
+    let serial = ca::Serial::from_hex(&order.certificate_serial);
+    let certificate = serial.map(|serial| urls.of(Resource::Certificate(serial)));
     let document = json!({
         "status": order.status,
         "expires": rfc3339(order.expire_time.as_ref()),

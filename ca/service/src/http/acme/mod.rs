@@ -149,8 +149,7 @@ fn parse_url(head: &Parts) -> Result<Urls, Refusal> {
 fn nonce_key(api: &HttpApi) -> Result<Secret<32>, Refusal> {
     let unsealed = api.node.unsealed()?;
     let state = unsealed.state();
-    let cluster =
-        state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let cluster = state.require_cluster()?;
     unsealed.keyring.acme_nonce_key(state.root_epoch(), &cluster.key_wrapped)
 }
 

@@ -55,17 +55,18 @@ struct RotationProgress {
 }
 
 impl RootKeyRotator {
-    /// Runs until the node is sealed or stopped.
+    /// Runs until the node is sealed or stopped, and then closes the seal store.
     pub(crate) async fn run(self) {
         let mut progress = RotationProgress::default();
         while self.unsealed.stop.run_until_cancelled(tokio::time::sleep(TICK_INTERVAL)).await.is_some() {
             tokio::select! {
-                () = self.unsealed.stop.cancelled() => return,
+                () = self.unsealed.stop.cancelled() => break,
                 result = self.reconcile(&mut progress) => if let Err(refusal) = result {
                     tracing::debug!(%refusal, "root key rotation step failed");
                 }
             }
         }
+        self.seals.close().await;
     }
 
     async fn reconcile(&self, progress: &mut RotationProgress) -> Result<(), Refusal> {

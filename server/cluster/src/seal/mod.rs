@@ -89,6 +89,9 @@ pub enum SealError {
     /// The root keys changed while the seal was being generated.
     #[error("a root key rotation is in progress: retry shortly")]
     RootKeysChanged,
+    /// The node was sealed or stopped before the change was written.
+    #[error("this node was sealed or stopped before its seals were changed: repeat the command once it is unsealed")]
+    Closed,
     /// The node has the maximum number of seals.
     #[error(
         "a node can have at most {} seals: first drop one with `chancery seal delete`",
@@ -230,6 +233,7 @@ impl From<SealError> for Refusal {
             | SealError::PassphraseTooShort
             | SealError::NoShares
             | SealError::NoShamirSeal => Reason::InvalidArgument,
+            SealError::Closed => Reason::Sealed,
             SealError::NoSlot(_) => Reason::NotFound,
             SealError::DuplicateFileSeal => Reason::AlreadyExists,
             SealError::LastSlot

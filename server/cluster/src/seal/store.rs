@@ -2,6 +2,7 @@
 //! module and is written atomically and synced.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use config::{AwsKmsConfig, Config, Pkcs11Config, SealKind};
 use kernel::common::data_dir::DataDir;
@@ -24,7 +25,10 @@ pub struct SealStore {
     dir: Arc<DataDir>,
     hsm: Option<Pkcs11Config>,
     aws_kms: Option<AwsKmsConfig>,
-    record: Mutex<SealRecord>,
+    record: Arc<Mutex<SealRecord>>,
+    /// Held while a file seal may be added or removed, because the key file and the record change in separate steps.
+    slot_change: Mutex<()>,
+    is_closed: AtomicBool,
 }
 
 /// A seal to add, with its secret if it has one.
@@ -53,12 +57,27 @@ impl SealStore {
 
     /// Creates a store from the current contents of the file.
     pub fn new(dir: Arc<DataDir>, config: &Config, record: SealRecord) -> Self {
-        Self { dir, hsm: config.hsm.clone(), aws_kms: config.aws_kms.clone(), record: Mutex::new(record) }
+        Self {
+            dir,
+            hsm: config.hsm.clone(),
+            aws_kms: config.aws_kms.clone(),
+            record: Arc::new(Mutex::new(record)),
+            slot_change: Mutex::default(),
+            is_closed: AtomicBool::new(false),
+        }
     }
 
     /// Calls `f` with the current record.
     pub async fn read<T>(&self, f: impl FnOnce(&SealRecord) -> T) -> T {
         f(&*self.record.lock().await)
+    }
+
+    /// Refuses further changes and waits for the writes in progress. A request that still holds this store must not
+    /// change the files after the next unseal has read them.
+    pub(crate) async fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        let _change = self.slot_change.lock().await;
+        let _record = self.record.lock().await;
     }
 
     /// Stores a root key that is not active yet, replacing any other staged key.
@@ -118,6 +137,8 @@ impl SealStore {
     /// # Errors
     /// Fails if the seal cannot be created, the seal limit is reached, or a root key is staged.
     pub(crate) async fn add(&self, spec: SealSpec, keyring: &Keyring, request: [u8; 16]) -> Result<u32, SealError> {
+        // Other types do not take the lock, so that an unresponsive HSM cannot block changes to the other seals.
+        let _change = if matches!(spec, SealSpec::File) { Some(self.slot_change.lock().await) } else { None };
         if let Some(existing_slot) = self.read(|record| record.added_by(request)).await {
             return Ok(existing_slot);
         }
@@ -150,9 +171,10 @@ impl SealStore {
             if self.read(|record| record.has_kind(SealKind::File)).await {
                 return Err(SealError::DuplicateFileSeal);
             }
-            if dry_run {
-                return FileSeal::ephemeral().map(SealParameters::File);
-            }
+            self.check_open()?;
+            // Write the key on this task. A blocking task would outlive `slot_change` if the call were canceled.
+            let seal = if dry_run { FileSeal::ephemeral() } else { FileSeal::generate(&self.dir) };
+            return seal.map(SealParameters::File);
         }
         let (dir, hsm, aws_kms) = (Arc::clone(&self.dir), self.hsm.clone(), self.aws_kms.clone());
         let cluster = self.read(SealRecord::cluster).await;
@@ -175,6 +197,7 @@ impl SealStore {
     /// # Errors
     /// Fails if it is the last seal, the slot never existed, or a root key is staged.
     pub(crate) async fn drop_slot(&self, slot: u32) -> Result<(), SealError> {
+        let _change = self.slot_change.lock().await;
         let dropped = self.update(|record| record.drop_slot(slot)).await?;
         if let Some(SealParameters::File(_)) = dropped {
             FileSeal::delete_key(&self.dir)?;
@@ -194,16 +217,86 @@ impl SealStore {
 
     /// Applies `change` to a copy of the record, writes the copy, and only then makes it current.
     async fn update<T>(&self, change: impl FnOnce(&mut SealRecord) -> Result<T, SealError>) -> Result<T, SealError> {
-        let mut record = self.record.lock().await;
+        let mut record = Arc::clone(&self.record).lock_owned().await;
+        self.check_open()?;
         let mut next = record.clone();
         let result = change(&mut next)?;
-        let (dir, snapshot) = (Arc::clone(&self.dir), next.clone());
-        let task = tokio::task::spawn_blocking(move || dir.write_json(SEAL_FILE, &snapshot));
+        let dir = Arc::clone(&self.dir);
+        // The task owns the lock, so that the record follows the file even if this future is dropped.
+        let task = tokio::task::spawn_blocking(move || dir.write_json(SEAL_FILE, &next).map(|()| *record = next));
         match task.await {
             Ok(outcome) => outcome?,
             Err(panic) => std::panic::resume_unwind(panic.into_panic()),
         }
-        *record = next;
         Ok(result)
+    }
+
+    fn check_open(&self) -> Result<(), SealError> {
+        if self.is_closed.load(Ordering::SeqCst) { Err(SealError::Closed) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use config::Settings;
+    use futures::FutureExt as _;
+    use types::ClusterId;
+
+    use super::*;
+    use crate::seal::{self, SealCredential};
+
+    const CLUSTER: ClusterId = ClusterId([3; 16]);
+
+    fn empty_store() -> (tempfile::TempDir, SealStore, Keyring) {
+        let temporary = crate::tests::temporary();
+        let dir = Arc::new(DataDir::open(temporary.path()).expect("opens"));
+        let settings = Settings { data_dir: Some(dir.path().to_owned()), ..Settings::default() };
+        let store = SealStore::new(dir, &Config::resolve(settings).expect("resolves"), SealRecord::new(CLUSTER));
+        (temporary, store, Keyring::new(CLUSTER, [Root::generate(1).expect("locks")]))
+    }
+
+    /// Unseals from the files, as after a restart, and returns the number of root keys.
+    fn count_stored_roots(dir: &DataDir) -> usize {
+        let record = seal::read(dir).expect("reads").expect("seal.json exists");
+        let context = SealContext { dir, cluster: CLUSTER, hsm: None, aws_kms: None };
+        seal::unseal(&record, context, SealCredential::Nothing).expect("unseals").roots.len()
+    }
+
+    #[tokio::test]
+    async fn concurrent_file_seals_keep_the_key() {
+        let (_temporary, store, keyring) = empty_store();
+        let add = |request: u8| store.add(SealSpec::File, &keyring, [request; 16]);
+        // Queue all calls before any of them can read the record.
+        let record = store.record.lock().await;
+        let (first, retry, other, ()) = tokio::join!(add(1), add(1), add(2), async move { drop(record) });
+        assert!(matches!((first, retry, other), (Ok(1), Ok(1), Err(SealError::DuplicateFileSeal))));
+        assert_eq!(count_stored_roots(&store.dir), 1);
+    }
+
+    #[test]
+    fn canceled_update_changes_file_and_record() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().expect("builds");
+        runtime.block_on(async {
+            let (_temporary, store, keyring) = empty_store();
+            store.add(SealSpec::File, &keyring, [1; 16]).await.expect("adds");
+            // Occupy the only blocking thread, so that the call is dropped before its write.
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            let _blocker = tokio::task::spawn_blocking(move || released.recv());
+            let root = Root::generate(2).expect("locks");
+            assert!(store.stage(&root, None, &keyring.roots()).now_or_never().is_none());
+            assert!(store.close().now_or_never().is_none(), "closing waits for the write");
+            drop(release);
+            assert_eq!(store.read(SealRecord::epochs).await, [1, 2]);
+            assert_eq!(count_stored_roots(&store.dir), 2);
+        });
+    }
+
+    #[tokio::test]
+    async fn closed_store_writes_nothing() {
+        let (_temporary, store, keyring) = empty_store();
+        store.close().await;
+        assert!(matches!(store.add(SealSpec::File, &keyring, [1; 16]).await, Err(SealError::Closed)));
+        assert!(matches!(store.unstage().await, Err(SealError::Closed)));
+        assert!(!store.dir.join("seal.key").exists() && !store.dir.join(SEAL_FILE).exists());
     }
 }

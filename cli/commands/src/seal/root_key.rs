@@ -94,7 +94,7 @@ pub(crate) async fn rekey(args: RekeyArgs, context: &Context) -> Result<(), Fail
     }
     pending.update(&saved, std::slice::from_ref(&result))?;
     let root_key = result.map_err(|error| {
-        let hint = new_shares_hint(error.reason());
+        let hint = new_shares_hint(error.reason(), pending.0.exists());
         Failure::from(error).hint(hint)
     })?;
     if context.format() == Format::Table {
@@ -111,7 +111,8 @@ pub(crate) async fn rekey(args: RekeyArgs, context: &Context) -> Result<(), Fail
 /// Returns a hint on what to do with the new shares after the request failed for `reason`.
 ///
 /// The shares may be deleted only after a definite refusal. After any other error, the rotation may have started.
-const fn new_shares_hint(reason: Option<Reason>) -> &'static str {
+/// If the shares are reused, an earlier run whose response was lost may have started it too.
+const fn new_shares_hint(reason: Option<Reason>, are_reused: bool) -> &'static str {
     match reason {
         Some(Reason::ApprovalRequired) => "keep the new shares in place, and repeat the command once it is approved",
         Some(
@@ -120,7 +121,7 @@ const fn new_shares_hint(reason: Option<Reason>) -> &'static str {
             | Reason::CredentialRejected
             | Reason::PreconditionFailed
             | Reason::LimitExceeded,
-        ) => "the new shares were not accepted and cannot unseal a node: delete them before you retry",
+        ) if !are_reused => "the new shares were not accepted and cannot unseal a node: delete them before you retry",
         _ => {
             "the rotation may have started: keep the old shares and the new ones until `chancery seal status` shows which are valid"
         }
@@ -233,11 +234,12 @@ mod tests {
     #[test]
     fn suggests_deleting_shares_only_after_refusal() {
         for refused in [Reason::InvalidArgument, Reason::PermissionDenied, Reason::PreconditionFailed] {
-            assert!(new_shares_hint(Some(refused)).contains("delete them"), "{refused:?}");
+            assert!(new_shares_hint(Some(refused), false).contains("delete them"), "{refused:?}");
+            assert!(new_shares_hint(Some(refused), true).contains("keep the old shares"), "{refused:?}");
         }
         // No response, or an error that does not tell whether the request was committed.
         for unknown in [None, Some(Reason::NoQuorum), Some(Reason::Sealed), Some(Reason::Internal)] {
-            assert!(new_shares_hint(unknown).contains("keep the old shares and the new ones"), "{unknown:?}");
+            assert!(new_shares_hint(unknown, false).contains("keep the old shares and the new ones"), "{unknown:?}");
         }
     }
 

@@ -122,7 +122,8 @@ impl Manifest {
     fn add(&mut self, path: &str, document: yaml::Document, default: &Scope) -> Result<(), Problem> {
         let yaml::Document { mut fields, line, lines } = document;
         let at = |field: &str, message: String| (lines.get(field).copied().unwrap_or(line), message);
-        fields.retain(|_, value| !value.is_null());
+        // A `kinds` without a value must stay an error, because a `Scope` without the field prunes every kind.
+        fields.retain(|name, value| name == "kinds" || !value.is_null());
         let kind_name = take_text(&mut fields, "kind").map_err(|message| at("kind", message))?;
         if kind_name == SCOPE {
             self.scopes.push(parse_scope(path, fields).map_err(|message| (line, message))?);

@@ -116,6 +116,7 @@ fn errors_name_the_line_and_the_fix() {
         ("kind: Key\ndescription: BEGIN PRIVATE KEY-----\n  MII", "a.yaml:2: `description` holds a secret"),
         ("kind: Scope\ncluster: true\n---\nkind: Key\nname: a", "a.yaml:4: `namespace` is missing"),
         ("kind: Scope\ncluster: true\nkinds: [Key]", "a.yaml:1: unknown kind `Key`"),
+        ("kind: Scope\ncluster: true\nkinds:\n# - Group", "a.yaml:1: `kinds` is empty"),
         ("kind: Key\nname: old\nalgorithm: ed25519", "a.yaml:1: Key `namespaces/pay/keys/old`: `algorithm` is \"aes"),
         ("kind: Key\nname: gone", "a.yaml:1: Key `namespaces/pay/keys/gone`: it is destroyed"),
         (

@@ -39,10 +39,30 @@ impl PendingFile {
     pub(crate) fn update<T>(&self, content: &[u8], results: &[Result<T, Error>]) -> Result<(), Failure> {
         let needs_approval = |error: &Error| error.reason() == Some(Reason::ApprovalRequired);
         if results.iter().any(|result| result.as_ref().is_err_and(needs_approval)) {
+            // A caller with a token or an SVID may have no credentials directory.
+            let dir = private_file::parent_dir(&self.0);
+            if !dir.exists() {
+                private_file::create_dir(dir)?;
+            }
             private_file::write(&self.0, content)?;
         } else if results.iter().all(Result::is_ok) && self.0.exists() {
             private_file::remove(&self.0)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_is_saved_without_a_credentials_directory() {
+        let home = tempfile::tempdir().expect("create a directory");
+        let pending = PendingFile(home.path().join("chancery/default/pending"));
+        let refusal = types::Refusal::new(Reason::ApprovalRequired, "needs approval".to_owned());
+        let result: Result<(), Error> = Err(Error::Refused { refusal, code: tonic::Code::Unknown });
+        pending.update(b"wrapped", &[result]).expect("save the request");
+        assert_eq!(pending.load().expect("load the request"), Some(b"wrapped".to_vec()));
     }
 }

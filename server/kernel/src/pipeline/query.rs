@@ -315,8 +315,11 @@ async fn execute_with_options<T>(
 ) -> Result<Response<T>, Refusal> {
     let scope = AuditScope::new(node, query.action);
     let _in_flight = node.in_flight_requests.token();
+    let stale = options.as_ref().is_ok_and(|options| options.stale) && query.consistency == Consistency::Linearizable;
+    // Check before reading the state. A lease that arrives during a later wait says nothing about that state, which may
+    // lack an acknowledged revocation.
+    let lease_on_arrival = (query.requires_lease || stale).then(|| unsealed.lease.check(ClockReading::now()));
     let authn_result = read_and_authenticate(node, unsealed, &mut query, credentials, &options).await;
-    let stale = options.is_ok_and(|options| options.stale) && query.consistency == Consistency::Linearizable;
     let (mut caller, mut state, read_result) = authn_result.inspect_err(|refusal| {
         scope.count_authn_failure(credentials, refusal);
         scope.record_metrics(&Err::<(), _>(refusal.clone()));
@@ -350,7 +353,6 @@ async fn execute_with_options<T>(
     let result = match (&target, authorization) {
         (Ok(_), _) if read_result.is_err() => Err(read_result.err().unwrap_or_else(crate::node::unsealed::no_leader)),
         (Ok(target), Ok(())) => {
-            let requires_lease = query.requires_lease || stale;
             let context = QueryContext {
                 node,
                 unsealed,
@@ -359,7 +361,7 @@ async fn execute_with_options<T>(
                 target,
                 denied_versions: &scope.denied_versions,
             };
-            execute_under_lease(context, query, requires_lease).await
+            execute_under_lease(context, query, lease_on_arrival).await
         }
         (Err(refusal), _) => Err(refusal.clone()),
         (Ok(_), Err(refusal)) => Err(refusal),
@@ -454,15 +456,14 @@ async fn reserve_budget<T>(
     }
 }
 
-/// Executes a query, checking the lease if required.
+/// Executes a query, checking the lease. `lease_on_arrival` is `None` if the query needs no lease.
 async fn execute_under_lease<T>(
     context: QueryContext<'_>,
     query: AnyQuery<T>,
-    requires_lease: bool,
+    lease_on_arrival: Option<Result<(), Refusal>>,
 ) -> Result<(T, Detail), Refusal> {
-    if !requires_lease {
-        return query.request.execute(&context).await;
-    }
+    let Some(lease_on_arrival) = lease_on_arrival else { return query.request.execute(&context).await };
+    lease_on_arrival?;
     context.unsealed.lease.check(ClockReading::now())?;
     let response = query.request.execute(&context).await?;
     // Check again, because the lease may have expired during execution.

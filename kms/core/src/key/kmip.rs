@@ -1,7 +1,7 @@
 //! What only the keys of KMIP's clients need.
 
 use types::limits::WAITING_PERIOD_DEFAULT;
-use types::{Reason, Refusal};
+use types::{Millis, Reason, Refusal};
 
 use super::Key;
 use crate::KeySettings;
@@ -15,12 +15,13 @@ impl Key {
     }
 
     /// Returns the settings that a replacement inherits, so that a client cannot escape an admin's rules with Re-key.
+    /// `min_waiting_period` is the namespace's, which may have been raised above the key's own period.
     #[must_use]
-    pub fn inherited_settings(&self) -> KeySettings {
+    pub fn inherited_settings(&self, min_waiting_period: Millis) -> KeySettings {
         KeySettings {
             labels: self.labels.clone(),
             deletion_protection: self.deletion_protection,
-            waiting_period: Some(self.waiting_period).filter(|period| *period > WAITING_PERIOD_DEFAULT),
+            waiting_period: Some(self.waiting_period.max(WAITING_PERIOD_DEFAULT).max(min_waiting_period)),
             description: self.description.clone(),
             budget: self.budget,
             shared_budget: self.shared_budget,

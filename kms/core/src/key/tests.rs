@@ -51,6 +51,14 @@ fn new_key_has_primary_version_one() {
 }
 
 #[test]
+fn replacement_meets_a_raised_minimum_waiting_period() {
+    let (own, raised) = (Millis::from_days(60), Millis::from_days(90));
+    let old = Key { waiting_period: own, ..key(None).0 };
+    assert_eq!(old.inherited_settings(DAY).waiting_period, Some(own));
+    assert_eq!(old.inherited_settings(raised).waiting_period, Some(raised));
+}
+
+#[test]
 fn rotation_period_below_minimum_is_refused() {
     let too_short = Some(Millis(MIN_ROTATION_PERIOD.0 - 1));
     let result = Key::create(

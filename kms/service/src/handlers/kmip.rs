@@ -18,7 +18,7 @@ use kernel::request_fields;
 use proto::kms::v1 as wire;
 use state::{Command, KeyCommand, Reply, State};
 use types::limits::{KMIP_ATTRIBUTES_MAX, KMIP_LOCATE_ITEMS_MAX, KMIP_OBJECT_BYTES_MAX};
-use types::{Action, FrontEnd, KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, ResourceKind, Time};
+use types::{Action, FrontEnd, KeyId, KeyName, Millis, NamespaceName, Principal, Reason, Refusal, ResourceKind, Time};
 
 use crate::handlers::crypto::key_material::{is_unprotected, material, require_version};
 use crate::handlers::keys::find_key;
@@ -61,7 +61,9 @@ impl Mutation<KmsFeature> for wire::CreateKmipObjectRequest {
             let (key, old) = context.state.kmip_object(&namespace, &old_name)?;
             check_owner(old, &owner)?;
             attributes = old.replacement_attributes(attributes, self.offset_seconds, now);
-            (replaces, settings) = (Some(old_name), key.inherited_settings());
+            let row = context.state.namespace(&namespace);
+            let min_waiting_period = row.map_or(Millis::ZERO, |row| row.settings.min_periods().waiting_period);
+            (replaces, settings) = (Some(old_name), key.inherited_settings(min_waiting_period));
         }
         let material = match self.object.as_slice() {
             [] => KmipMaterial::generate(&attributes)?,

@@ -197,7 +197,7 @@ fn admin_can_stop_a_client_from_changing_or_destroying_an_object() {
     let destroyed = change(&mut cluster, "1", KmipChange::Destroy);
     assert_eq!(destroyed, Err(kms::destruction::deletion_protected()));
     let (key, _) = cluster.state.kmip_object(&default_ns(), &key_of("1")).expect("is still there");
-    assert!(key.enabled && key.inherited_settings().deletion_protection);
+    assert!(key.enabled && key.inherited_settings(key.waiting_period).deletion_protection);
 }
 
 #[test]

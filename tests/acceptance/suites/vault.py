@@ -277,6 +277,8 @@ class Clients(VaultTest):
                 reader = next(others).using(token)
                 self.assertEqual(reader.write(f"{mount}/decrypt/k", ciphertext=ciphertext)["plaintext"], TEXT)
                 writer.write(f"{key}/rotate")
+                rewrapped = next(others).write(f"{mount}/rewrap/k", ciphertext=ciphertext, key_version=version + 1)
+                self.assertEqual(rewrapped["key_version"], version + 1)
                 self.assertEqual(next(others).read(key)["latest_version"], version + 1)
             # A name that is used again must not reach the deleted key.
             writer.write(f"{key}/config", deletion_allowed=True)

@@ -663,11 +663,12 @@ batch! {
     }
 }
 
-/// Returns true if the destination key is unknown here and may just have been created through another node. Only keys
-/// in `ns` count, because waiting for a key in another namespace would reveal whether it exists.
-fn is_destination_missing(state: &StateView, ns: &str, destination: &str) -> bool {
-    let in_namespace = destination.strip_prefix(ns).is_some_and(|rest| rest.starts_with('/'));
-    in_namespace && is_key_missing(state, destination)
+/// Returns true if the destination key or version is unknown here and may just have been created through another node.
+/// Only keys in the source's namespace count, because waiting for any other key would reveal whether it exists.
+fn is_destination_missing(state: &StateView, source: &Target, destination: &str, version: u32) -> bool {
+    let Ok((ns, key)) = source.key() else { return false };
+    let name = if destination.is_empty() { kms::key_name(&ns, &key) } else { destination.to_owned() };
+    name.starts_with(&format!("namespaces/{ns}/")) && is_key_or_version_missing(state, &name, [version])
 }
 
 /// What one item of a re-encryption changes.
@@ -738,9 +739,9 @@ fn disclosed_items<'a, 'b>(
 }
 
 impl Query<KmsFeature> for wire::ReEncryptRequest {
-    fn needs_newer_state(&self, state: &StateView, _target: &Target) -> bool {
+    fn needs_newer_state(&self, state: &StateView, target: &Target) -> bool {
         is_named_version_missing(state, &self.source_name, &self.ciphertext)
-            || is_destination_missing(state, &self.parent, &self.destination_name)
+            || is_destination_missing(state, target, &self.destination_name, self.destination_version)
     }
 
     fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
@@ -784,9 +785,9 @@ batch! {
         disclosed_items(state, target, (&batch.destination_name, batch.destination_version), &items).1.len() as u64
     },
     lacks |batch, state| {
-        let ns = batch.name.split('/').take(2).collect::<Vec<_>>().join("/");
+        let (source, version) = (Target::resolve_key(state, &batch.name), batch.destination_version);
         is_key_missing(state, &batch.name)
-            || is_destination_missing(state, &ns, &batch.destination_name)
+            || source.is_ok_and(|source| is_destination_missing(state, &source, &batch.destination_name, version))
             || batch.items.iter().any(|item| is_named_version_missing(state, &batch.name, &item.ciphertext))
     },
     does |batch, context, items| async {

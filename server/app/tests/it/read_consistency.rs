@@ -4,10 +4,11 @@
 use std::time::{Duration, Instant};
 
 use crate::support::keys::create_key;
-use crate::support::{Cluster, WAIT_TIMEOUT};
+use crate::support::{Cluster, WAIT_TIMEOUT, reason};
 use chancery_client::{Client, IndexToken};
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
+use proto::security::v1::GetSecurityStatusRequest;
 use transport::headers::INDEX_HEADER;
 use types::Reason;
 
@@ -102,7 +103,10 @@ async fn future_or_other_generation_token_is_rejected() {
     create_key(&client, "orders").await;
     let IndexToken(token) = client.last_index().expect("a write should return an index token");
     assert_eq!(token >> 40, 1, "token should be from generation 1");
-    let restored = get_key(&client.with_min_index(IndexToken(token + (1 << 40)))).await;
+    let other_generation = client.with_min_index(IndexToken(token + (1 << 40)));
+    let relayed = other_generation.security().status(GetSecurityStatusRequest::default()).await;
+    assert_eq!(reason(relayed), Err(Some(Reason::PreconditionFailed)), "a query that can be relayed ignored the token");
+    let restored = get_key(&other_generation).await;
     assert_eq!(restored.expect_err("request should be refused"), Some(Reason::PreconditionFailed));
     let started = Instant::now();
     let future = get_key_once(&cluster, Some(token + 1_000_000)).await;

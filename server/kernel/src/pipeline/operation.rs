@@ -14,6 +14,7 @@ use types::{Action, Principal, Reason, Refusal};
 use super::audit_scope::count_authn_failure;
 use super::authn::{Caller, Credentials};
 use super::context::{RequestContext, Response, ResponseFuture};
+use super::freshness::ReadOptions;
 use super::mutation::erased::{AnyMutation, erase};
 use super::mutation::{Mutation, execution};
 use super::query::{AnyQuery, Query};
@@ -133,7 +134,7 @@ impl Operation {
         Box::pin(async move {
             if let Handler::Relayed(decode) = self.handler {
                 let query = decode(request)?;
-                let response = relay::execute(node, unsealed, query, credentials).await;
+                let response = relay::execute(node, unsealed, query, credentials, Ok(ReadOptions::default())).await;
                 return response.map(|response| (response, 0)).map_err(ProposalError::Refused);
             }
             if !unsealed.is_leader() {

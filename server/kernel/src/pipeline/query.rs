@@ -271,16 +271,15 @@ async fn accept_and_execute<T>(
     execute_with_options(node, &unsealed, query, &context.credentials, context.read_options).await
 }
 
-/// Executes a query on this node with the default read options. The query may have been forwarded by another node.
+/// Executes a query on this node. The query may have been forwarded by another node.
 pub(super) async fn execute(
     node: &Arc<Node>,
     unsealed: &UnsealedNode,
     query: AnyQuery<Vec<u8>>,
     credentials: &Credentials,
+    options: Result<ReadOptions, Refusal>,
 ) -> Result<Vec<u8>, Refusal> {
-    execute_with_options(node, unsealed, query, credentials, Ok(ReadOptions::default()))
-        .await
-        .map(|response| response.message)
+    execute_with_options(node, unsealed, query, credentials, options).await.map(|response| response.message)
 }
 
 /// Predicts the response to a query. See [`Operation::evaluate`](super::operation::Operation::evaluate).

@@ -19,6 +19,7 @@ use types::{Action, NodeId, Reason, Refusal};
 use super::audit_scope::AuditScope;
 use super::authn::{Credentials, authenticate};
 use super::context::{RequestContext, Response};
+use super::freshness::ReadOptions;
 use super::query;
 use super::query::{AnyQuery, Consistency, Query};
 use super::stream::MessageStream;
@@ -175,13 +176,14 @@ pub(super) async fn execute(
     unsealed: &UnsealedNode,
     query: AnyRelayedQuery,
     credentials: &Credentials,
+    options: Result<ReadOptions, Refusal>,
 ) -> Result<Vec<u8>, Refusal> {
     let (has_side_effects, query) = (query.has_side_effects, query.request.into_query());
     if !has_side_effects {
-        return query::execute(node, unsealed, query, credentials).await;
+        return query::execute(node, unsealed, query, credentials, options).await;
     }
     let (node, unsealed, credentials) = (Arc::clone(node), node.unsealed()?, credentials.clone());
-    super::run_to_completion(async move { query::execute(&node, &unsealed, query, &credentials).await }).await
+    super::run_to_completion(async move { query::execute(&node, &unsealed, query, &credentials, options).await }).await
 }
 
 async fn route(
@@ -210,8 +212,10 @@ async fn route(
             break;
         }
     }
+    // Honor the index token, but never read a stale state: the query may be one that only the leader can serve.
+    let options = context.read_options.clone().map(|options| ReadOptions { stale: false, ..options });
     // If no other node served the query, executing it locally produces the refusal and its audit record.
-    execute(node, unsealed, query, credentials).await
+    execute(node, unsealed, query, credentials, options).await
 }
 
 /// Starts `attempts` in order and returns the first definitive result, or `None` if no node could serve the query. Each

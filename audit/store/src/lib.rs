@@ -53,11 +53,14 @@ use reserve::Reserve;
 pub use search::Page;
 pub use syncer::Observer;
 use tokio::sync::watch;
-use types::limits::PAGE_SIZE_MAX;
+use types::limits::{MESSAGE_BYTES_MAX, PAGE_SIZE_MAX};
 use writer::WriterOptions;
 
 /// Number of uncompressed segments of a log, including the open one, above which [`AuditStore::insert`] compresses.
 const RAW_SEGMENTS_MAX: usize = 2;
+/// A page of records ends at about this many bytes of leaves. A response has each record twice: as a leaf and as
+/// fields.
+const PAGE_LEAF_BYTES: usize = MESSAGE_BYTES_MAX / 3;
 
 /// The audit store of one node. Clones share the store; dropping the last one syncs the queued records and closes it.
 #[derive(Clone)]
@@ -288,13 +291,13 @@ impl AuditStore {
         Ok(self.read(log, from, page_end(from, limit), usize::MAX).await?.leaves)
     }
 
-    /// Like [`AuditStore::leaves`], but decodes the leaves into records.
+    /// Like [`AuditStore::leaves`], but decodes the leaves into records, and returns only as many as fit in a response.
     ///
     /// # Errors
     /// Fails like [`AuditStore::read`].
     pub async fn records(&self, log: LogName, from: u64, limit: usize) -> Result<Vec<Record>, ReadError> {
         self.run_blocking(move |shared| {
-            let chunk = shared.log(log)?.read(from, page_end(from, limit), usize::MAX)?;
+            let chunk = shared.log(log)?.read(from, page_end(from, limit), PAGE_LEAF_BYTES)?;
             chunk.leaves.iter().zip(from..).map(|(leaf, index)| log::decode(log, index, leaf)).collect()
         })
         .await

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use types::limits::{AUDIT_BLOCK_RECORDS, AUDIT_SEARCH_RECORDS_MAX, PAGE_SIZE_MAX};
 
+use crate::PAGE_LEAF_BYTES;
 use crate::compressed::CompressedSegment;
 use crate::error::ReadError;
 use crate::files::{LogReader, Segment, blocks};
@@ -65,8 +66,8 @@ pub(super) fn search<'a>(
     if let Some((log, _)) = token.iter().flat_map(|token| &token.below).find(|(log, below)| !reaches(**log, **below)) {
         return Err(ReadError::BehindPageToken(*log));
     }
-    let mut records = Vec::new();
-    while records.len() < page_size.clamp(1, PAGE_SIZE_MAX) {
+    let (mut records, mut bytes) = (Vec::new(), 0);
+    while records.len() < page_size.clamp(1, PAGE_SIZE_MAX) && bytes < PAGE_LEAF_BYTES {
         for scan in &mut scans {
             scan.advance(&mut budget)?;
         }
@@ -78,6 +79,7 @@ pub(super) fn search<'a>(
         let newest =
             scans.iter_mut().max_by_key(|scan| scan.matches.last().map(|record| (record.event.at, record.log)));
         let Some(record) = newest.and_then(|scan| scan.matches.pop()) else { break };
+        bytes += record.to_leaf().len();
         records.push(record);
     }
     let below: BTreeMap<LogName, u64> = scans.iter().map(|scan| (scan.name, scan.resume_index())).collect();

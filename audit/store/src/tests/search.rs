@@ -2,7 +2,7 @@
 
 use audit::{Detail, DetailValue, Outcome, Record};
 use types::Reason;
-use types::limits::AUDIT_BLOCK_RECORDS;
+use types::limits::{AUDIT_BLOCK_RECORDS, MESSAGE_BYTES_MAX};
 
 use super::*;
 use crate::files::Segment;
@@ -237,4 +237,22 @@ async fn page_token_is_bound_to_query() {
     assert_eq!(second, expected(&query)[10..20]);
     let unknown = Query { log: Some(LogName::Node(NodeId(9))), ..query };
     assert!(matches!(store.search(unknown, 1, None).await, Err(ReadError::UnknownLog(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn page_of_large_records_fits_in_a_response() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let store = open(dir.path(), &[]).expect("opens");
+    let detail = Detail::new().text("subject_prefixes", &"a".repeat(2_000));
+    let leaf = |n: u64| Event { detail: detail.clone(), ..event(n) }.into_record(LogName::Cluster, n).to_leaf();
+    store.append_cluster(0, (0..1_000).map(leaf).collect()).await.expect("queued").recorded().await.expect("recorded");
+
+    let found = store.search(Query::default(), 1_000, None).await.expect("searches").records;
+    let listed = store.records(LogName::Cluster, 0, 1_000).await.expect("reads");
+    for page in [found, listed] {
+        let bytes: usize = page.iter().map(|record| record.to_leaf().len()).sum();
+        assert!((1..MESSAGE_BYTES_MAX / 2).contains(&bytes), "{bytes}");
+    }
+    let all = search_all(&store, &Query::default(), 1_000).await;
+    assert!(all.iter().map(|record| record.index).eq((0..1_000_u64).rev()));
 }

@@ -91,7 +91,11 @@ pub(crate) async fn acknowledge_bundles<U: Upstream>(
         match latest.filter(|latest| !is_acknowledged(latest)) {
             Some((trust, latest)) => {
                 subscribers.wait_for_delivery(latest).await;
-                tokio::time::sleep(upstream.report_delay()).await;
+                // An agent that is new or was long offline gets no SVIDs until it has acknowledged the bundle.
+                if acknowledged.is_some() {
+                    let is_needed = view.wait_for(|view| view.svids.values().any(is_missing));
+                    drop(tokio::time::timeout(upstream.report_delay(), is_needed).await);
+                }
                 match upstream.acknowledge(latest).await {
                     Ok(()) => {
                         acknowledged = Some((trust, latest));
@@ -110,4 +114,8 @@ pub(crate) async fn acknowledge_bundles<U: Upstream>(
             }
         }
     }
+}
+
+const fn is_missing(status: &SvidStatus) -> bool {
+    matches!(status, SvidStatus::Pending | SvidStatus::Failed(_))
 }

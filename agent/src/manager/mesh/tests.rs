@@ -12,9 +12,11 @@ use super::report::send_records;
 use super::watch::watch_once;
 use super::*;
 use crate::common::backoff::Backoff;
+use crate::manager::cluster_sync::acknowledge_bundles;
+use crate::manager::view::{SvidStatus, View};
 use crate::upstream::{
-    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, MeshUpdate, ProfileCall, ProfileStatus, SnapshotStream,
-    TrafficReceipt, TrafficReport, Upstream, UpstreamError, Workload,
+    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, MeshUpdate, ProfileCall, ProfileStatus, Snapshot,
+    SnapshotStream, TrafficReceipt, TrafficReport, Trust, Upstream, UpstreamError, Workload,
 };
 
 const PERMIT: &str = r#"permit (principal, action == Action::"TcpConnect", resource);"#;
@@ -52,8 +54,9 @@ impl Upstream for ScriptedUpstream {
     async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {
         std::future::pending().await
     }
-    async fn acknowledge(&self, _: BundleProgress) -> Result<(), UpstreamError> {
-        std::future::pending().await
+    async fn acknowledge(&self, progress: BundleProgress) -> Result<(), UpstreamError> {
+        self.acknowledged.lock().push(progress.sequence);
+        Ok(())
     }
     async fn report_posture(&self, _: &Posture) -> Result<(), UpstreamError> {
         std::future::pending().await
@@ -243,6 +246,23 @@ async fn large_fleet_delays_revisions_but_not_denials() {
         assert!(tokio::time::timeout(Duration::from_secs(seconds), report).await.is_err(), "the task never returns");
         assert_eq!(*upstream.counts.lock(), [1]);
         assert_eq!(upstream.acknowledged.lock().len(), reports, "reports within {seconds} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_fleet_delays_no_acknowledgment_that_svids_need() {
+    let upstream = Arc::new(ScriptedUpstream { report_delay: Duration::from_secs(30), ..ScriptedUpstream::default() });
+    let (views, view) = tokio::sync::watch::channel(Arc::new(View::default()));
+    let mut task = Box::pin(acknowledge_bundles(Arc::clone(&upstream), view, Arc::default()));
+    let bundle = ca::Bundle::empty(TrustDomain::parse("example.org").expect("valid name"));
+    let workload = Workload { entry: "api".into(), values: ca::TemplateValues::default(), profile: None };
+    let waiting = vec![(workload, SvidStatus::Pending)];
+    for (svids, expected) in [(Vec::new(), 1), (Vec::new(), 1), (waiting, 3)] {
+        let trust = Arc::new(Trust::new(bundle.clone(), bundle.clone()));
+        let snapshot = Some(Arc::new(Snapshot::new(Vec::new(), trust)));
+        views.send_replace(Arc::new(View { snapshot, svids: svids.into_iter().collect(), ..View::default() }));
+        assert!(tokio::time::timeout(Duration::from_secs(1), &mut task).await.is_err(), "the task keeps running");
+        assert_eq!(upstream.acknowledged.lock().len(), expected);
     }
 }
 

@@ -419,7 +419,8 @@ impl Client {
                     sender.close_channel();
                 }
                 let requests: EncodedRequests = Box::pin(stream::iter([first.clone()]).chain(more));
-                let requests = Request::from_parts(headers, Extensions::new(), requests);
+                let mut requests = Request::from_parts(headers, Extensions::new(), requests);
+                self.read_options.write_headers(requests.metadata_mut());
                 Box::pin(async move {
                     let (headers, responses, _) = rpc::open_encoded(channel, path, requests).await?.into_parts();
                     self.observed.record(&headers);

@@ -108,6 +108,9 @@ async fn future_or_other_generation_token_is_rejected() {
     assert_eq!(reason(relayed), Err(Some(Reason::PreconditionFailed)), "a query that can be relayed ignored the token");
     let restored = get_key(&other_generation).await;
     assert_eq!(restored.expect_err("request should be refused"), Some(Reason::PreconditionFailed));
+    let entries = client.with_min_index(IndexToken(token + (1 << 40))).entries();
+    let stream = entries.watch(proto::ca::v1::WatchEntriesRequest { parent: PARENT.into() }).await;
+    assert_eq!(stream.expect_err("stream should be refused").reason(), Some(Reason::PreconditionFailed));
     let started = Instant::now();
     let future = get_key_once(&cluster, Some(token + 1_000_000)).await;
     assert_eq!(future.expect_err("request should be refused"), Some(Reason::NoQuorum));

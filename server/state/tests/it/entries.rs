@@ -429,6 +429,20 @@ fn attested_agent_renews_its_enrollment_with_each_bundle() {
 }
 
 #[test]
+fn agent_with_a_join_token_is_not_pruned() {
+    let mut cluster = cluster_with_two_namespaces();
+    create_fleet_attestor(&mut cluster);
+    admit_agent(&mut cluster, 1).expect("admit agent");
+    cluster.execute(AgentCommand::Revoke { name: agent("host-a"), ban: false }).expect("evicted");
+    let due = |cluster: &Cluster| cluster.state.agents_due(INIT_TIME.after(Millis::from_days(30))).count();
+    assert_eq!(due(&cluster), 1);
+    cluster.execute(token(9, JoinKind::Agent(agent("host-a")), &["pay"])).expect("created");
+    assert_eq!(due(&cluster), 0, "pruning would remove the role that the token granted");
+    cluster.advance_to(INIT_TIME.after(limits::JOIN_TOKEN_TTL_MAX));
+    assert_eq!(due(&cluster), 1, "the token has expired");
+}
+
+#[test]
 fn reattestation_does_not_restore_revoked_roles() {
     let mut cluster = cluster_with_two_namespaces();
     create_fleet_attestor(&mut cluster);

@@ -1,6 +1,9 @@
 //! Handles workload agents. An agent enrolls with a join token that names it, then authenticates with its key until it
 //! is evicted or banned.
 
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
 use ca::Authority;
 use types::limits::{AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, ENROLLMENT_TTL_MAX, JWT_LEEWAY, SVID_TTL_MAX};
 use types::{Action, AgentName, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time, TokenId};
@@ -58,6 +61,7 @@ impl State {
     /// - An evicted agent is due once all its SVIDs have expired.
     /// - A banned agent is never due.
     /// - No agent is due while its attestor would accept its old evidence, because its row prevents a replay.
+    /// - No agent is due while it has a usable join token, because it would join without its roles.
     pub fn agents_due(&self, now: Time) -> impl Iterator<Item = (&AgentName, &Agent)> {
         let now = self.without_jump(now);
         let announced = |held: &&Authority| held.published.is_some_and(|at| at.after(AGENT_ACK_TIMEOUT) <= now);
@@ -72,7 +76,14 @@ impl State {
             let last_issued = agent.revoked.unwrap_or(agent.enrolled).after(JWT_LEEWAY);
             attestor.is_some_and(|row| now.since(last_issued) <= row.attestor.max_evidence_age())
         };
-        self.agent_table().iter().filter(move |(_, agent)| is_due(agent) && !has_valid_evidence(agent))
+        let joining = LazyCell::new(move || self.agents_with_join_token());
+        let due = self.agent_table().iter().filter(move |(_, agent)| is_due(agent) && !has_valid_evidence(agent));
+        due.filter(move |(name, _)| !joining.contains(name))
+    }
+
+    fn agents_with_join_token(&self) -> BTreeSet<&AgentName> {
+        let tokens = self.usable_tokens(None, usize::MAX).items.into_iter();
+        tokens.filter_map(|(_, row)| if let JoinKind::Agent(name) = &row.kind { Some(name) } else { None }).collect()
     }
 
     /// Returns an agent, regardless of its status.

@@ -443,6 +443,18 @@ fn agent_with_a_join_token_is_not_pruned() {
 }
 
 #[test]
+fn evicted_agent_attests_again_at_the_limit_on_agents() {
+    let mut cluster = cluster_with_two_namespaces();
+    create_fleet_attestor(&mut cluster);
+    admit_agent(&mut cluster, 1).expect("admit agent");
+    let mut lowered = cluster.state.limits();
+    lowered.agents = cluster.state.limit_usage().agents;
+    cluster.execute(state::ClusterCommand::SetLimits(lowered)).expect("lowered");
+    cluster.execute(AgentCommand::Revoke { name: agent("host-a"), ban: false }).expect("evicted");
+    admit_agent(&mut cluster, 2).expect("replaces its own row");
+}
+
+#[test]
 fn reattestation_does_not_restore_revoked_roles() {
     let mut cluster = cluster_with_two_namespaces();
     create_fleet_attestor(&mut cluster);

@@ -168,6 +168,8 @@ fn admit(
     let is_new = match ctx.state.agent(agent).filter(|old| old.banned || old.revoked.is_none()) {
         // No such agent is enrolled, but the name already has roles from an unused join token or is in a group.
         None if is_reserved => return name_taken(agent, name),
+        // Its row already counts toward the limit.
+        None if ctx.state.agent(agent).is_some() => true,
         None => {
             checks::cluster_limit("agents", ctx.state.agent_table().len(), ctx.state.limits().agents)?;
             true

@@ -183,6 +183,12 @@ async fn dead_node_delays_disable_until_lease_expires() {
     let decrypt_error =
         client.crypto().decrypt(decrypt_request(&ciphertext)).await.expect_err("key is already disabled on the leader");
     assert_eq!(decrypt_error.reason(), Some(Reason::KeyDisabled));
+    // NOT_FOUND would acknowledge a repeated deletion, so it waits too, and so does its retry.
+    let request_id = chancery_client::api::request_id();
+    let missing = kms::DisableKeyRequest { request_id, ..disable_request("namespaces/default/keys/missing", 0) };
+    for _ in 0..2 {
+        assert_eq!(raw_disable(&cluster, leader, &missing).await.expect_err("is refused").1, "CONFLICT");
+    }
     let pending = AtomicU64::new(0);
     wait_until("the fence to complete", || async {
         let result = raw_disable(&cluster, leader, &request).await;

@@ -119,8 +119,9 @@ impl UnsealedNode {
     /// clients that repeat a deletion under a new request ID take that refusal as its acknowledgment.
     ///
     /// # Errors
-    /// Returns `ProtectionPending` if that takes too long.
+    /// Returns `ProtectionPending` if that takes too long. The leader also waits for its fences, or returns `Conflict`.
     pub async fn await_earlier_changes(&self) -> Result<(), Refusal> {
+        self.await_started_fences().await?;
         let awaited = self.state().protection().awaited;
         self.await_protected(awaited.0).await.map_err(|_| {
             let text = "the resource is missing or cannot be changed, perhaps because of a recent change that is not \

@@ -100,6 +100,20 @@ impl UnsealedNode {
         self.await_protected(index).await.map_err(ProposalError::Refused)
     }
 
+    /// Waits for the fences that this node has started, if it is the leader. A timeout is not reported as
+    /// [`Reason::PropagationPending`], which would tell the caller that its own change is committed.
+    pub(super) async fn await_started_fences(&self) -> Result<(), Refusal> {
+        let index = self.with_leases(|table| table.fenced_index()).unwrap_or(0);
+        if index == 0 || !self.is_leader() {
+            return Ok(());
+        }
+        Box::pin(self.fence(index, FenceTerm::AtLeast(0))).await.map_err(|_| {
+            let text = "the resource is missing or cannot be changed, perhaps because of a recent change that has not \
+                        reached every node yet: try again";
+            Refusal::new(Reason::Conflict, text)
+        })
+    }
+
     /// Ensures that there is a lease table for `min_term` or a later term.
     async fn ensure_lease_table(&self, min_term: u64, deadline: Instant) -> Result<(), raft::ReadError> {
         if self.with_leases(|table| table.term()) >= Some(min_term) {

@@ -61,7 +61,9 @@ pub(super) enum Outcome {
 /// change is not fenced or protected yet. `apply` has recorded none of these refusals, so the caller must audit them.
 pub(super) async fn propose_with_retries(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
     let outcome = run_stages(request).await;
-    if let Err(ProposalError::Refused(refusal)) | Ok(Outcome::Applied { response: Err(refusal), .. }) = &outcome
+    if let Err(ProposalError::Refused(refusal))
+    | Ok(Outcome::Applied { response: Err(refusal), .. } | Outcome::Replayed { response: Err(refusal), .. }) =
+        &outcome
         && refusal.reason == Reason::NotFound
     {
         request.unsealed.await_earlier_changes().await?;

@@ -283,7 +283,7 @@ impl MemberService for PeerService {
         let credentials = Credentials::from_forwarded(&request);
         let span =
             self.node.tracer.as_ref().and_then(|tracer| tracer.start_forwarded(operation.name, metadata.as_ref()));
-        let call = operation.call_forwarded(&self.node, &unsealed, &credentials, &request.request);
+        let call = operation.call_forwarded(&self.node, &unsealed, &credentials, metadata.as_ref(), &request.request);
         let call = match span {
             Some(span) => span.wrap(call, |error: &ProposalError| match error {
                 ProposalError::Refused(refusal) => refusal.reason.as_str(),

@@ -56,6 +56,9 @@ async fn index_token_gives_read_your_writes() {
     let encrypt = kms::EncryptRequest { name: format!("{PARENT}/keys/fresh"), ..Default::default() };
     let token = writer.last_index().expect("a write should return an index token");
     followers[0].with_min_index(token).crypto().encrypt(encrypt).await.expect("follower should see the new key");
+    let other_generation = followers[0].with_min_index(IndexToken(token.0 + (1 << 40)));
+    let relayed = other_generation.security().status(GetSecurityStatusRequest::default()).await;
+    assert_eq!(reason(relayed), Err(Some(Reason::PreconditionFailed)), "the token should be relayed");
     cluster.stop_all().await;
 }
 

@@ -129,12 +129,14 @@ impl Operation {
         node: &'a Arc<Node>,
         unsealed: &'a UnsealedNode,
         credentials: &'a Credentials,
+        headers: &'a http::HeaderMap,
         request: &'a [u8],
     ) -> ForwardedFuture<'a> {
         Box::pin(async move {
             if let Handler::Relayed(decode) = self.handler {
                 let query = decode(request)?;
-                let response = relay::execute(node, unsealed, query, credentials, Ok(ReadOptions::default())).await;
+                let response =
+                    relay::execute(node, unsealed, query, credentials, ReadOptions::from_headers(headers)).await;
                 return response.map(|response| (response, 0)).map_err(ProposalError::Refused);
             }
             if !unsealed.is_leader() {

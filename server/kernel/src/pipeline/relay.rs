@@ -14,6 +14,7 @@ use prost::Message;
 use proto::member::v1::ForwardResponse;
 use proto::rpc::ServerStreaming;
 use tonic::{Request, Status};
+use transport::headers::INDEX_HEADER;
 use types::{Action, NodeId, Reason, Refusal};
 
 use super::audit_scope::AuditScope;
@@ -200,7 +201,8 @@ async fn route(
         if authenticate(&unsealed.state(), credentials).is_err() {
             break;
         }
-        let attempts = candidates.iter().map(|peer| relay_to(unsealed, *peer, &query, credentials));
+        let Ok(ReadOptions { min_index, .. }) = context.read_options else { break };
+        let attempts = candidates.iter().map(|peer| relay_to(unsealed, *peer, &query, credentials, min_index));
         if let Some(result) = first_response(attempts.collect::<Vec<_>>().into_iter(), query.timeout).await {
             scope.record_metrics(&result);
             return result;
@@ -250,10 +252,14 @@ async fn relay_to(
     peer: NodeId,
     query: &AnyRelayedQuery,
     credentials: &Credentials,
+    min_index: Option<u64>,
 ) -> Result<Vec<u8>, Option<Refusal>> {
     let mut client = unsealed.peer_client(peer).map_err(Some)?;
     let mut request = Request::new(credentials.forward(query.action, query.request.encode()));
     request.set_timeout(query.timeout);
+    if let Some(token) = min_index {
+        request.metadata_mut().insert(INDEX_HEADER, token.into());
+    }
     let _span = trace::forward(request.metadata_mut());
     let response = tokio::time::timeout(query.timeout, client.forward(request)).await.map_err(|_| None)?;
     Ok(response.map_err(|error| refusal(&error))?.into_inner().response)

@@ -67,7 +67,11 @@ pub(super) fn apply_status(current: &Svid, identity: Identity, status: ProfileSt
     if let Some(details) = details.as_mut().filter(|details| details.revision != status.revision) {
         let new_roots: Vec<_> = status.roots.into_iter().filter(|root| !details.roots.contains(root)).collect();
         let delay = if new_roots.is_empty() { Millis::ZERO } else { NEW_ROOT_DELAY };
-        renew_at = now.after(delay.min(Millis(current.expires().since(now).0 / 2)));
+        // An earlier change may have added a root that peers do not have yet.
+        let may_be_waiting = details.roots.len() > 1 && renew_at <= now.after(NEW_ROOT_DELAY);
+        if !(may_be_waiting && new_roots.is_empty()) {
+            renew_at = now.after(delay.min(Millis(current.expires().since(now).0 / 2)));
+        }
         details.revision = status.revision;
         details.roots.extend(new_roots);
     }
@@ -103,6 +107,7 @@ mod tests {
         let waiting = check(&current, 2, 2, Time(5));
         assert_eq!(waiting.profile().expect("has a profile").roots, [[1], [2]]);
         assert_eq!(check(&waiting, 2, 2, Time(9)).renew_at(), Time(5).after(NEW_ROOT_DELAY));
+        assert_eq!(check(&waiting, 3, 2, Time(9)).renew_at(), Time(5).after(NEW_ROOT_DELAY));
         assert_eq!(check(&current, 2, 2, end.before(Millis(8))).renew_at(), end.before(Millis(4)));
     }
 }

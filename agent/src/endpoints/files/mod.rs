@@ -10,7 +10,7 @@ mod account;
 mod reload;
 
 use std::fs::{self, Permissions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
@@ -64,8 +64,7 @@ struct FileSet {
     keystore: Option<KeystoreInput>,
 }
 
-/// The input for a keystore. Encoding is slow and not deterministic, so it is done only if other files changed or the
-/// keystore is missing.
+/// The input for a keystore. Encoding is slow, so it is done on a blocking thread.
 struct KeystoreInput {
     svid: Arc<Svid>,
     roots: Vec<Vec<u8>>,
@@ -190,11 +189,22 @@ impl FileWriter {
                 self.write_file(name, content, *is_public).map_err(describe)?;
             }
         }
-        let needs_keystore = self.is_reload_pending() || !self.delivery.directory.join(KEYSTORE_FILE).exists();
-        match content.keystore.filter(|_| needs_keystore) {
-            Some(keystore) => self.write_file(KEYSTORE_FILE, &keystore.encode()?, false).map_err(describe),
-            None => Ok(()),
+        let Some(keystore) = content.keystore else { return Ok(()) };
+        if let Ok(salt) = self.read_keystore_salt()
+            && self.is_up_to_date(KEYSTORE_FILE, &keystore.encode(&salt)?)
+        {
+            return Ok(());
         }
+        self.write_file(KEYSTORE_FILE, &keystore.encode(&crypto::entropy::array())?, false).map_err(describe)
+    }
+
+    /// Reads the salt of the existing keystore, which ends with its salt and a 4-byte iteration count.
+    fn read_keystore_salt(&self) -> io::Result<[u8; 32]> {
+        let mut file = safe_fs::open_regular_file(&self.delivery.directory.join(KEYSTORE_FILE))?;
+        let mut salt = [0; 32];
+        file.seek(SeekFrom::End(-36))?;
+        file.read_exact(&mut salt)?;
+        Ok(salt)
     }
 
     /// Returns whether the file already has the right owner and content. The program's user owns the file and may have
@@ -309,11 +319,9 @@ fn read_password(path: &Path) -> Result<Zeroizing<String>, String> {
 impl KeystoreInput {
     /// Encodes the key and chain, plus the roots as trusted certificates, so that Java can use the file as both
     /// keystore and truststore.
-    fn encode(&self) -> Result<Vec<u8>, String> {
+    fn encode(&self, salt: &[u8; 32]) -> Result<Vec<u8>, String> {
         let Self { svid, roots, password } = self;
         let store = Keystore { alias: KEYSTORE_ALIAS, key: svid.key().expose(), chain: svid.chain(), roots };
-        store
-            .encode(password, &crypto::entropy::array())
-            .map_err(|error| format!("cannot encode the keystore: {error}"))
+        store.encode(password, salt).map_err(|error| format!("cannot encode the keystore: {error}"))
     }
 }

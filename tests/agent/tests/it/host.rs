@@ -173,7 +173,7 @@ fn check_pair(cluster: &Cluster, pem: &[u8]) {
 }
 
 /// Checks that the keystore has the contents of the PEM files, under the password without its trailing newline.
-fn check_keystore(cluster: &Cluster, files: &Path) {
+fn check_keystore(cluster: &Cluster, files: &Path, password: &str) {
     let read = |name: &str| std::fs::read(files.join(name)).expect("should exist");
     let key = pki_file::private_key(&read("key.pem")).expect("private key should be present");
     let chain = pki_file::certificates(&read("svid.pem")).expect("chain should be present");
@@ -181,7 +181,7 @@ fn check_keystore(cluster: &Cluster, files: &Path) {
     let written = read("identity.p12");
     // A keystore ends with its salt and a 4-byte iteration count.
     let salt = written[..written.len() - 4].last_chunk().expect("has a salt");
-    assert!(written == expected.encode("changeit", salt).expect("encodes"));
+    assert!(written == expected.encode(password, salt).expect("encodes"));
 }
 
 #[tokio::test]
@@ -193,7 +193,7 @@ async fn files_are_consistent_and_track_entry() {
     let password = dir.path().join("password");
     std::fs::write(&password, "changeit\n").expect("writes");
     std::fs::set_permissions(&password, std::fs::Permissions::from_mode(0o600)).expect("changes");
-    let delivery = FileDelivery { pkcs12_password_file: Some(password), ..delivery(dir.path()) };
+    let delivery = FileDelivery { pkcs12_password_file: Some(password.clone()), ..delivery(dir.path()) };
     let agent =
         RunningAgent::start_with(cluster.clone(), |config| ServeConfig { deliveries: vec![delivery], ..config }).await;
     let notifications = || std::fs::read_to_string(dir.path().join("reloaded")).map_or(0, |text| text.lines().count());
@@ -204,7 +204,7 @@ async fn files_are_consistent_and_track_entry() {
     let read = |name: &str| std::fs::read(files.join(name)).expect("should exist");
     let first = read("identity.pem");
     check_pair(&cluster, &first);
-    check_keystore(&cluster, &files);
+    check_keystore(&cluster, &files, "changeit");
     assert_eq!([read("key.pem"), read("svid.pem")].concat(), first);
     assert_eq!(read("bundle.pem"), cluster.bundle().roots_pem().into_bytes());
     let mode = |name: &str| std::fs::metadata(files.join(name)).expect("should exist").permissions().mode() & 0o777;
@@ -217,13 +217,17 @@ async fn files_are_consistent_and_track_entry() {
     cluster.register_with("api", &[own_uid()], 1, "", &["api.test.example"]);
     eventually("the program is notified again", || notified_times(2)).await;
     assert!(read("identity.pem") != first && read("identity.p12") != keystore);
+    std::fs::write(&password, "changed").expect("writes");
+    cluster.repeat();
+    eventually("the new password takes effect", || notified_times(3)).await;
+    check_keystore(&cluster, &files, "changed");
     cluster.repeat();
     cluster.delete("api");
     eventually("the files are removed", || std::future::ready((!files.join("bundle.pem").exists()).then_some(())))
         .await;
     assert_eq!(
         (std::fs::read_dir(&files).expect("should exist").count(), notifications()),
-        (0, 2),
+        (0, 3),
         "expected no files and no extra notification"
     );
     agent.stop().await;

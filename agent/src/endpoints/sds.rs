@@ -318,6 +318,10 @@ impl Protocol for Delta {
     fn handle_request(&mut self, request: Self::Request) -> Result<RequestKind, Status> {
         check_type(&request.type_url)?;
         let ack = ack_or_nack(request.error_detail);
+        if matches!(ack, RequestKind::Nack) {
+            // The next response must repeat the rejected secrets, because accepting it counts for all of them.
+            self.client_versions.values_mut().for_each(String::clear);
+        }
         let (subscribed, unsubscribed) = (request.resource_names_subscribe, request.resource_names_unsubscribe);
         let is_first = self.subscription.is_none();
         let mut names = match self.subscription.take() {
@@ -506,6 +510,16 @@ impl SecretDiscoveryService for SdsService {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn delta_repeats_rejected_secrets() {
+        let mut protocol = Delta::default();
+        for (error_detail, expected) in [(None, 1), (None, 0), (Some(wire::ErrorDetail::default()), 1)] {
+            let request = wire::DeltaDiscoveryRequest { error_detail, ..Default::default() };
+            protocol.handle_request(request).expect("the request should be valid");
+            assert_eq!(protocol.build_response(vec![(LOCAL_BUNDLE.to_owned(), vec![1])]).resources.len(), expected);
+        }
+    }
 
     #[test]
     fn handles_ack_nack_and_unsubscribe() {

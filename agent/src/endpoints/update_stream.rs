@@ -32,7 +32,8 @@ pub(crate) struct UpdateStream<C> {
     /// Delay before the next lookup of a container that the kubelet has not listed.
     pod_retry_delay: Duration,
     /// The digest of the last message sent, and the bundle progress to record once that message has been delivered.
-    last_sent: Option<([u8; 32], BundleProgress)>,
+    /// A message that the client rejected has no progress.
+    last_sent: Option<([u8; 32], Option<BundleProgress>)>,
 }
 
 impl<C: ResponseBuilder> UpdateStream<C> {
@@ -48,7 +49,7 @@ impl<C: ResponseBuilder> UpdateStream<C> {
     /// Returns the status with which to close the stream.
     pub(crate) async fn next(&mut self) -> Result<C::Message, Status> {
         if let Some((_, progress)) = self.last_sent {
-            self.subscription.mark_delivered(progress);
+            self.subscription.mark_delivered(progress.unwrap_or_default());
             return self.wait_for_next().await;
         }
         // The first message has a timeout, so that the caller gets an error and can retry.
@@ -75,7 +76,7 @@ impl<C: ResponseBuilder> UpdateStream<C> {
 
     /// Records that the client rejected the last message, so that it does not count as delivered.
     pub(crate) fn mark_rejected(&mut self) {
-        self.last_sent = self.last_sent.map(|(digest, _)| (digest, BundleProgress::default()));
+        self.last_sent = self.last_sent.map(|(digest, _)| (digest, None));
     }
 
     /// Waits until the stream must close, without producing messages.
@@ -129,8 +130,11 @@ impl<C: ResponseBuilder> UpdateStream<C> {
     }
 
     fn deduplicate(&mut self, message: C::Message, digest: [u8; 32], progress: BundleProgress) -> Option<C::Message> {
+        if self.last_sent == Some((digest, None)) {
+            return None;
+        }
         let is_unchanged = self.last_sent.is_some_and(|(last, _)| last == digest);
-        self.last_sent = Some((digest, progress));
+        self.last_sent = Some((digest, Some(progress)));
         if is_unchanged {
             // The message is unchanged, so the workload is already up to date.
             self.subscription.mark_delivered(progress);
@@ -157,6 +161,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use ca::{Bundle, EntrySpec, Parent, Selector};
+    use futures::FutureExt as _;
     use tokio::sync::{mpsc, watch};
     use tonic::Code;
     use types::{Millis, Time, TrustDomain};
@@ -229,6 +234,20 @@ mod tests {
         }
         child.kill().expect("should finish");
         child.wait().expect("reap child");
+    }
+
+    #[tokio::test]
+    async fn rejected_message_stays_undelivered_when_rebuilt() {
+        let mut child = Command::new("sleep").arg("600").spawn().expect("spawn child");
+        let (_sender, mut updates) = stream_for(&child, CountingBuilder(Arc::default()));
+        child.kill().expect("should finish");
+        child.wait().expect("reap child");
+        let progress = BundleProgress { sequence: 1, replaced: true };
+        assert!(updates.deduplicate((), [1; 32], progress).is_some());
+        updates.mark_rejected();
+        assert!(updates.deduplicate((), [1; 32], progress).is_none());
+        assert!(updates.context.subscribers.wait_for_delivery(progress).now_or_never().is_none());
+        assert!(updates.deduplicate((), [2; 32], progress).is_some());
     }
 
     #[tokio::test]

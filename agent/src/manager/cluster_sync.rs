@@ -93,7 +93,7 @@ pub(crate) async fn acknowledge_bundles<U: Upstream>(
                 subscribers.wait_for_delivery(latest).await;
                 // An agent that is new or was long offline gets no SVIDs until it has acknowledged the bundle.
                 if acknowledged.is_some() {
-                    let is_needed = view.wait_for(|view| view.svids.values().any(is_missing));
+                    let is_needed = view.wait_for(|view| is_urgent(view));
                     drop(tokio::time::timeout(upstream.report_delay(), is_needed).await);
                 }
                 match upstream.acknowledge(latest).await {
@@ -116,6 +116,8 @@ pub(crate) async fn acknowledge_bundles<U: Upstream>(
     }
 }
 
-const fn is_missing(status: &SvidStatus) -> bool {
-    matches!(status, SvidStatus::Pending | SvidStatus::Failed(_))
+/// Returns whether an emergency rotation or a missing SVID may be waiting for the acknowledgment.
+fn is_urgent(view: &View) -> bool {
+    view.snapshot.as_ref().is_some_and(|snapshot| !snapshot.trust().tainted().roots.is_empty())
+        || view.svids.values().any(|status| matches!(status, SvidStatus::Pending | SvidStatus::Failed(_)))
 }

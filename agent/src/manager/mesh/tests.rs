@@ -257,8 +257,9 @@ async fn large_fleet_delays_no_acknowledgment_that_svids_need() {
     let bundle = ca::Bundle::empty(TrustDomain::parse("example.org").expect("valid name"));
     let workload = Workload { entry: "api".into(), values: ca::TemplateValues::default(), profile: None };
     let waiting = vec![(workload, SvidStatus::Pending)];
-    for (svids, expected) in [(Vec::new(), 1), (Vec::new(), 1), (waiting, 3)] {
-        let trust = Arc::new(Trust::new(bundle.clone(), bundle.clone()));
+    for (svids, tainted, expected) in [(Vec::new(), 0, 1), (Vec::new(), 0, 1), (waiting, 0, 3), (Vec::new(), 1, 4)] {
+        let tainted = ca::Bundle { roots: vec![vec![1]; tainted], ..bundle.clone() };
+        let trust = Arc::new(Trust::new(bundle.clone(), tainted));
         let snapshot = Some(Arc::new(Snapshot::new(Vec::new(), trust)));
         views.send_replace(Arc::new(View { snapshot, svids: svids.into_iter().collect(), ..View::default() }));
         assert!(tokio::time::timeout(Duration::from_secs(1), &mut task).await.is_err(), "the task keeps running");

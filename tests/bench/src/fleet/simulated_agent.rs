@@ -89,6 +89,8 @@ pub(super) struct Agent {
     revisions: Mutex<BTreeMap<String, u64>>,
     /// The SHA-256 of each workload's current SVID, by the number of its entry.
     svids: Mutex<BTreeMap<usize, [u8; 32]>>,
+    /// The number of workloads that lack a valid SVID.
+    missing_svids: watch::Sender<usize>,
     reporters: [Reporter; 4],
 }
 
@@ -152,6 +154,7 @@ impl Agent {
             bundle_sequence: AtomicU64::new(0),
             revisions: Mutex::default(),
             svids: Mutex::default(),
+            missing_svids: watch::Sender::new(0),
             reporters: Default::default(),
         })
     }
@@ -187,14 +190,23 @@ impl Agent {
     pub(super) async fn run_workload(self: Arc<Self>, number: usize) {
         let half_life = self.shared.svid_ttl / 2;
         // The first renewal comes early, as if the workloads had started at different times.
-        let (mut due, mut pause, mut expires) = (Instant::now(), half_life.mul_f64(random_fraction()), None);
+        let (mut due, mut pause, mut expires) = (Instant::now(), half_life.mul_f64(random_fraction()), None::<Instant>);
         loop {
             let (mut backoff, mut has_failed) = (Backoff::default(), false);
-            while !self.record(Box::pin(self.issue(number)).await) {
+            let mut is_missing = false;
+            loop {
+                if !is_missing && expires.is_none_or(|expires| Instant::now() > expires) {
+                    is_missing = true;
+                    self.missing_svids.send_modify(|count| *count += 1);
+                }
+                if self.record(Box::pin(self.issue(number)).await) {
+                    break;
+                }
                 self.shared.counters.lock().failed_svid_requests += 1;
                 self.shared.retrying.fetch_add(u64::from(!std::mem::replace(&mut has_failed, true)), SeqCst);
                 backoff.wait().await;
             }
+            self.missing_svids.send_modify(|count| *count -= usize::from(is_missing));
             self.shared.retrying.fetch_sub(u64::from(has_failed), SeqCst);
             let issued = Instant::now();
             {
@@ -352,11 +364,13 @@ impl Agent {
             sleep(check_interval * self.phase / PHASES).await;
             let is_immediate = match kind {
                 Report::Traffic => true,
-                Report::Posture => reporter.sent.load(SeqCst) == 0,
-                Report::Bundle | Report::Revisions => false,
+                Report::Bundle | Report::Posture => reporter.sent.load(SeqCst) == 0,
+                Report::Revisions => false,
             };
             if !is_immediate {
-                sleep(self.client.report_delay()).await;
+                let mut missing = self.missing_svids.subscribe();
+                let is_needed = missing.wait_for(|count| matches!(kind, Report::Bundle) && *count > 0);
+                drop(timeout(self.client.report_delay(), is_needed).await);
             }
             let (requested, mut backoff) = (reporter.requested.load(SeqCst), Backoff::default());
             while !self.record(Box::pin(self.send(kind)).await) {

@@ -612,6 +612,31 @@ async fn edit_saves_only_a_reviewed_change_to_the_current_settings() {
 }
 
 #[tokio::test]
+async fn pending_edit_is_retried_unchanged() {
+    use proto::kms::v1::UpdateKeyRequest;
+    let (path, name) = ("/console/resources/keys/edit", "name=namespaces/pay/keys/cards");
+    let cards = Key { algorithm: 1, etag: "r7".to_owned(), ..key("cards") };
+    let admin = Browser::with_role("admin", "cluster");
+    admin.reply(Action::GetKey, &cards);
+    admin.refuse(Action::UpdateKey, Reason::PropagationPending, "wait");
+    let mut page = admin.get(&format!("{path}?{name}")).await;
+    for _ in 0..2 {
+        page = admin.submit(path, &page, &format!("{name}&{}&set-description=new", edit_state(&page))).await;
+    }
+    let first: UpdateKeyRequest = admin.request(Action::UpdateKey);
+
+    admin.reply(Action::GetKey, &Key { description: "new".to_owned(), etag: "r8".to_owned(), ..cards });
+    let fields = format!("{name}&sent={}", page.after("name=\"sent\" value=\""));
+    admin.get(&format!("{path}?{fields}")).await;
+    assert_eq!(admin.actions(), [Action::GetKey]);
+    page = admin.submit(path, &page, &fields).await;
+    assert!(page.html.contains("The change is committed"));
+    admin.reply(Action::UpdateKey, &Key::default());
+    assert_eq!(admin.submit(path, &page, &fields).await.status, StatusCode::SEE_OTHER);
+    assert_eq!(admin.request::<UpdateKeyRequest>(Action::UpdateKey).encode_to_vec(), first.encode_to_vec());
+}
+
+#[tokio::test]
 async fn edit_keeps_a_hidden_secret() {
     use proto::access::v1::{IdentityProvider, ListIdentityProvidersResponse, SetIdentityProviderRequest};
     let (path, name) = ("/console/resources/identity-providers/edit", "name=identityProviders/corp");

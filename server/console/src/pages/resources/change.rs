@@ -36,6 +36,18 @@ pub(crate) async fn edit(context: Context) -> Response {
     let version =
         digest(settings.iter().map(|setting| setting.text.as_str()).collect::<Value>().to_string().as_bytes());
     let page = Page::detail(target.kind.area(), &format!("Edit {title}"), &target.ids.join(" · "));
+    if context.is_post
+        && let Some(request) = context.optional_param("sent").and_then(|sent| hex::decode(sent).ok())
+    {
+        let step = Step { action, request };
+        return match send(&context, &step).await {
+            Ok(()) => context.redirect(&back, &format!("Updated {title}.")),
+            Err(error) if error.is_transient() || error.refusal.reason == Reason::ApprovalRequired => {
+                offer_retry(&target, page, &step, &error)
+            }
+            Err(error) => target.failed(&error),
+        };
+    }
     let mut parts: Vec<Part> = owner_notice(&item).into_iter().collect();
 
     let is_current = context.is_post && context.param("version") == version;
@@ -55,6 +67,7 @@ pub(crate) async fn edit(context: Context) -> Response {
             if context.param("reviewed") == reviewed {
                 match send(&context, &step).await {
                     Ok(()) => return context.redirect(&back, &format!("Updated {title}.")),
+                    Err(error) if error.is_transient() => return offer_retry(&target, page, &step, &error),
                     Err(error) => failure = Some(error),
                 }
             } else {
@@ -113,6 +126,12 @@ fn form(target: &Target<'_>, submit: &str, command: &str, failure: Option<&Failu
     let form = target.context.change_form(submit, command, failure).hidden("ns", namespace_in(&target.ids));
     let form = target.id_fields().into_iter().fold(form, |form, (field, id)| form.hidden(param_name(field), id));
     form.cancel(&target.href("view"))
+}
+
+/// Shows a form that sends the same request again. Once an edit is committed, the settings no longer yield its request.
+fn offer_retry(target: &Target<'_>, page: Page, step: &Step, failure: &Failure) -> Response {
+    let form = form(target, "Save changes", "", Some(failure)).hidden("sent", &hex::encode(&step.request));
+    page.change(Vec::new(), form, Some(failure)).render(target.context)
 }
 
 /// Returns the item's settings, with labels as `name=value` like everywhere else in the console.

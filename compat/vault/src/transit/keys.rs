@@ -80,6 +80,10 @@ pub(super) async fn configure(call: &mut Call<'_>, path: TransitKey<'_>) -> Resu
     let min_encryption_version = fields.number("min_encryption_version")?;
     let (is_deletable, rotation_period) = (fields.bool("deletion_allowed")?, read_rotation_period(fields)?);
     let (key, current) = get(call, &path).await?;
+    if current.exportable {
+        // The option is already in effect and cannot be cleared, so it needs neither a label nor a warning.
+        call.fields.bool("exportable")?;
+    }
     let labels = take_labels(call, current.labels.clone())?;
     let min_to_encrypt = min_encryption_version.unwrap_or(current.min_encryption_version);
     if min_to_encrypt != 0 && min_to_encrypt < min_version.unwrap_or(current.min_version) {

@@ -428,6 +428,10 @@ async fn stored_options(api: &mut Api) {
     assert_eq!(api.check("GET transit/keys/tf", NONE, flags).await["key_size"], 64);
     let key = api.native.must("KeyService.GetKey", &json!({"name": "namespaces/default/keys/tf"})).await;
     assert!(key["exportable"] != true && key["labels"]["vault-mount"].is_string(), "{key}");
+    for request in ["PUT transit/keys/leaves", "PUT transit/keys/leaves/config"] {
+        let response = api.respond(request, json!({"exportable": true})).await;
+        assert!(response["data"]["exportable"] == true && !response.to_string().contains("no effect"), "{response}");
+    }
 
     api.check("GET pki/config/crl", NONE, json!({"expiry": "259200s"})).await;
     // A write that changes nothing returns the options too.

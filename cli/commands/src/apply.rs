@@ -3,7 +3,9 @@
 //! The command keeps no state. Each run plans against the live cluster, so a run after an interruption plans exactly
 //! the steps that remain, and finds their approval again.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Component, Path, PathBuf};
 
 use chancery_client::proto::access::v1::ApplyPoliciesRequest;
 use chancery_client::proto::cluster::v1::Approval;
@@ -15,6 +17,7 @@ use cli_common::{Context, Exit, Failure};
 use manifest::{Change, File, Manifest, Plan};
 use prost::Message as _;
 use serde_json::json;
+use transport::private_file::parent_dir;
 use types::{Action, PolicyName, Reason, Refusal, Scope};
 
 /// Arguments of `apply`.
@@ -101,7 +104,36 @@ fn read_files(paths: &[PathBuf]) -> Result<Vec<File>, Failure> {
             files.push(File { text: read_text(&path)?, path: path.to_string_lossy().into_owned() });
         }
     }
+    normalize_paths(&mut files)
+        .map_err(|error| Failure::new(Exit::Invalid, format!("cannot resolve the paths of the files: {error}")))?;
     Ok(files)
+}
+
+/// Spells all paths in the same way, because `manifest` compares their text to find a file's `Scope`. They are relative
+/// if all are in the working directory. Stdin and pipes keep their names.
+fn normalize_paths(files: &mut [File]) -> io::Result<()> {
+    let is_on_disk = |path: &str| !matches!(path, "-" | "/dev/stdin") && Path::new(path).is_file();
+    let names: Vec<&mut String> = files.iter_mut().map(|file| &mut file.path).filter(|path| is_on_disk(path)).collect();
+    let mut paths = names.iter().map(|name| std::path::absolute(name.as_str())).collect::<io::Result<Vec<_>>>()?;
+    let dirs = paths.iter().map(|path| parent_dir(path).canonicalize()).collect::<io::Result<BTreeSet<_>>>()?;
+    for path in &mut paths {
+        *path = resolve(path, &dirs);
+    }
+    let base = std::env::current_dir().ok().filter(|dir| paths.iter().all(|path| path.starts_with(dir)));
+    for (name, path) in names.into_iter().zip(&paths) {
+        let relative = base.as_ref().and_then(|dir| path.strip_prefix(dir).ok());
+        *name = relative.unwrap_or(path).to_string_lossy().into_owned();
+    }
+    Ok(())
+}
+
+/// Resolves `path` as far as the outermost of `dirs` that contains it, so that a link below a `Scope` stays there.
+fn resolve(path: &Path, dirs: &BTreeSet<PathBuf>) -> PathBuf {
+    let candidates = path.ancestors().filter_map(|ancestor| {
+        let (dir, rest) = (ancestor.canonicalize().ok()?, path.strip_prefix(ancestor).ok()?);
+        (dirs.contains(&dir) && rest.components().all(|part| part != Component::ParentDir)).then(|| dir.join(rest))
+    });
+    candidates.last().unwrap_or_else(|| path.to_owned())
 }
 
 fn diff_text(plan: &Plan) -> String {
@@ -121,5 +153,18 @@ fn warn_about_policies(step: &manifest::Step) {
     let scope = Scope::parse(&parent).unwrap_or(Scope::Cluster);
     for warning in policy::validate(scope.namespace(), &documents).unwrap_or_default() {
         note(&printable(&format!("warning: {scope}: policy {warning}")));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spellings_of_a_path_get_one_name() {
+        let absolute = std::path::absolute("src/lib.rs").expect("working directory");
+        let paths = ["src/lib.rs".into(), "./src//lib.rs".into(), "src/audit/../lib.rs".into(), absolute];
+        let names: Vec<String> = read_files(&paths).expect("reads").into_iter().map(|file| file.path).collect();
+        assert_eq!(names, ["src/lib.rs"; 4]);
     }
 }

@@ -126,7 +126,7 @@ pub(crate) async fn replace(args: ReplaceArgs, context: &Context) -> Result<(), 
 
 async fn create_token(request: CreateJoinTokenRequest, out: Option<PathBuf>, context: &Context) -> Result<(), Failure> {
     if let Some(path) = &out {
-        private_file::check_replaceable(path)?; // fail before creating a token that could not be saved
+        private_file::check_writable(path)?; // fail before creating a token that could not be saved
     }
     let request = CreateJoinTokenRequest { validate_only: context.dry_run(), ..request };
     let response = context.client().await?.cluster().create_join_token(request).await?;

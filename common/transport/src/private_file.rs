@@ -129,6 +129,26 @@ pub fn check_replaceable(path: &Path) -> Result<(), FileError> {
     }
 }
 
+/// Checks that [`write()`] can create or replace `path`. Call it before a request whose result would otherwise be lost.
+///
+/// # Errors
+/// Fails in the cases of [`check_replaceable`], or if the directory is missing or not writable.
+pub fn check_writable(path: &Path) -> Result<(), FileError> {
+    check_replaceable(path)?;
+    if path.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        return Err(FileError::NotRegularFile { path: path.to_owned() });
+    }
+    check_writable_dir(parent_dir(path))
+}
+
+/// Checks that files can be created in `dir`.
+///
+/// # Errors
+/// Fails if the directory is missing or not writable.
+pub fn check_writable_dir(dir: &Path) -> Result<(), FileError> {
+    tempfile::tempfile_in(dir).map(drop).map_err(FileError::io(dir))
+}
+
 /// Like [`write()`], but never replaces an existing file.
 ///
 /// # Errors
@@ -350,6 +370,15 @@ mod tests {
         for (mode, owner) in [(0o444, 0), (0o644, 0), (0o460, 0), (0o442, 0), (0o440, 1_000), (0o400, 1_001)] {
             assert!(!accepts(mode, owner), "{mode:o} {owner}");
         }
+    }
+
+    #[test]
+    fn path_in_missing_directory_is_not_writable() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        check_writable(&dir.path().join("file")).expect("a missing file is accepted");
+        assert!(check_writable(&dir.path().join("missing/file")).is_err_and(|error| error.is_missing()));
+        assert!(check_writable(&dir.path().join("missing/")).is_err());
+        assert_eq!(fs::read_dir(dir.path()).expect("lists").count(), 0, "a temporary file was left behind");
     }
 
     #[test]

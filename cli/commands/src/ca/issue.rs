@@ -86,6 +86,7 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
     };
     if !context.dry_run() {
         std::fs::create_dir_all(dir).map_err(|error| Failure::from_file_error("write", dir, &error))?;
+        private_file::check_writable_dir(dir)?;
         key.as_ref().map(LocalKey::save_pending).transpose()?;
     }
     let request = CreateCertificateRequest {

@@ -57,8 +57,8 @@ pub(crate) async fn run(args: DataKeyArgs, context: &Context) -> Result<(), Fail
         recipient_public_key: recipient.map(|key| key.to_der()).unwrap_or_default(),
         ..Default::default()
     };
-    for path in args.wrapped_out.iter().chain(&args.recipient_out) {
-        private_file::check_replaceable(path)?;
+    for path in args.wrapped_out.iter().chain(&args.recipient_out).chain(&args.plaintext_out) {
+        private_file::check_writable(path)?;
     }
     let client = context.client().await?;
     let response = client.crypto().generate_data_key(request).await;

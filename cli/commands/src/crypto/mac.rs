@@ -82,7 +82,7 @@ pub(crate) async fn run(command: MacCommand, context: &Context) -> Result<(), Fa
 async fn generate(args: &GenerateArgs, context: &Context) -> Result<(), Failure> {
     let name = context.key_or_alias_name(&args.key)?;
     if let Some(path) = &args.output {
-        private_file::check_replaceable(path)?;
+        private_file::check_writable(path)?;
     }
     let message = read_message(args.input.as_ref()).await?;
     let (version, hash_function) = (args.version.unwrap_or(0), args.hash.to_wire().into());

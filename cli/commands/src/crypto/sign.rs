@@ -157,7 +157,7 @@ pub(crate) struct SignatureArgs {
 pub(crate) async fn run(args: SignArgs, context: &Context) -> Result<(), Failure> {
     let key_name = context.key_or_alias_name(&args.key)?;
     if let Some(path) = &args.output {
-        private_file::check_replaceable(path)?;
+        private_file::check_writable(path)?;
     }
     let (client, version) = (context.client().await?, args.version.unwrap_or(0));
     let request = SignRequest {

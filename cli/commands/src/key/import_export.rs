@@ -181,7 +181,7 @@ pub(super) async fn export(args: ExportArgs, context: &Context) -> Result<(), Fa
     // The file may also hold the private key, which must not leave this machine.
     let recipient = PkiFile::open(&args.recipient_key)?.parse(pki_file::public_key)?;
     if let Some(path) = &args.output {
-        private_file::check_replaceable(path)?;
+        private_file::check_writable(path)?;
     }
     let version = args.version.unwrap_or_default();
     let request =

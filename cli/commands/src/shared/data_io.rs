@@ -32,11 +32,11 @@ pub(crate) enum Data<'a> {
 }
 
 impl IoArgs {
-    /// Opens the input and returns it with its size, if known. Before that, fails if the output path exists and must
-    /// not be replaced.
+    /// Opens the input and returns it with its size, if known. Before that, fails if the output path cannot be
+    /// written.
     pub(crate) async fn open_input(&self) -> Result<(Box<dyn AsyncRead + Unpin + Send>, Option<u64>), Failure> {
         if let Some(output) = &self.output {
-            private_file::check_replaceable(output)?;
+            private_file::check_writable(output)?;
         }
         let Some(path) = &self.input else { return Ok((Box::new(tokio::io::stdin()), None)) };
         let (file, size) = open_file(path).await?;

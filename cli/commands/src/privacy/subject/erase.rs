@@ -1,7 +1,7 @@
 //! `chancery privacy subject erase` and `receipt`: destroy the keys of subjects, and wait for the signed receipts.
 
 use std::io::IsTerminal as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use chancery_client::api::Subjects;
@@ -116,12 +116,16 @@ impl ReceiptArgs {
             }
             private_file::check_replaceable(path)?;
         }
-        let parent = self.out.as_deref().and_then(Path::parent).filter(|dir| !dir.as_os_str().is_empty());
+        let parent = self.out.as_deref().map(private_file::parent_dir);
         match self.out_dir.as_deref().or(parent) {
             Some(dir) if !dir.is_dir() => {
                 Err(Failure::new(Exit::Usage, format!("`{}` is not a directory: create it first", dir.display())))
             }
-            _ => Ok(ids),
+            Some(dir) => {
+                private_file::check_writable_dir(dir)?;
+                Ok(ids)
+            }
+            None => Ok(ids),
         }
     }
 

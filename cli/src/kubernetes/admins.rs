@@ -35,15 +35,31 @@ pub(super) struct Admin {
 impl AdminArgs {
     /// Reads the admins' public keys. Fails if a new cluster would have no approvals by accident.
     pub(super) fn read(&self, is_new_cluster: bool) -> Result<Vec<Admin>, Failure> {
-        if is_new_cluster && self.admins.is_empty() && !self.no_approvals {
-            return Err(Failure::new(Exit::Usage, "a new cluster needs a second admin, who approves changes").hint(
-                "pass --admin NAME=FILE with the output of `chancery auth operator key create`, or --no-approvals",
-            ));
+        if is_new_cluster {
+            self.require_choice("a new cluster needs a second admin, who approves changes")?;
         }
         if self.no_approvals && !is_new_cluster {
             note("note: --no-approvals does not change the rules of an existing cluster");
         }
         self.admins.iter().map(|(name, file)| Ok(Admin { name: name.clone(), spki: public_key(Some(file))? })).collect()
+    }
+
+    /// Fails if the installation would be completed without approvals by accident, as after an interrupted run.
+    pub(super) async fn check_unfinished(&self, client: &Client) -> Result<(), Failure> {
+        let choice = self.require_choice("the installation is not finished, and approvals are off");
+        if choice.is_err() && client.approvals().get_rules(GetApprovalRulesRequest {}).await?.required_approvals > 0 {
+            return Ok(());
+        }
+        choice
+    }
+
+    fn require_choice(&self, message: &str) -> Result<(), Failure> {
+        if self.admins.is_empty() && !self.no_approvals {
+            return Err(Failure::new(Exit::Usage, message).hint(
+                "pass --admin NAME=FILE with the output of `chancery auth operator key create`, or --no-approvals",
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -98,4 +114,17 @@ pub(super) async fn enroll(
 fn parse_admin(text: &str) -> Result<(OperatorName, PathBuf), String> {
     let (name, file) = text.split_once('=').ok_or("expected NAME=FILE, such as bob=bob.pub")?;
     Ok((OperatorName::parse(name).map_err(|error| error.to_string())?, file.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn approvals_need_an_explicit_choice() {
+        let is_chosen = |admins, no_approvals| AdminArgs { admins, no_approvals }.require_choice("choose").is_ok();
+        assert!(!is_chosen(Vec::new(), false));
+        assert!(is_chosen(Vec::new(), true));
+        assert!(is_chosen(vec![parse_admin("bob=bob.pub").expect("valid admin")], false));
+    }
 }

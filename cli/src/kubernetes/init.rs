@@ -129,6 +129,10 @@ pub(super) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
         return Err(Failure::new(Exit::Conflict, message).hint("remove --trust-domain"));
     }
     check_pin(key, &pod, kubectl).await?;
+    // Publishing the pins is the last step, so without them no run has finished.
+    if kubectl.pins().await?.is_none() {
+        args.admins.check_unfinished(&client).await?;
+    }
     for join in plan::joins(&pods, &status.nodes, replace)? {
         join_pod(&join, &client, &args, context).await?;
         view.joined.push(join.pod);

@@ -126,6 +126,16 @@ fn voter_count_is_limited() {
         unreachable!("voter limit should not apply to learners")
     };
     assert_eq!(refusal_reason(cluster.execute(NodeCommand::Promote { node: learner })), Some(Reason::LimitExceeded));
+
+    // Only the first replacement of a current voter may exceed the limit.
+    for (number, old) in [(10, learner), (11, NodeId(2)), (12, NodeId(2))] {
+        create_token(&mut cluster, number, JoinKind::Replacement(old)).expect("create join token");
+    }
+    assert_eq!(refusal_reason(redeem(&mut cluster, 10, false)), Some(Reason::LimitExceeded));
+    redeem(&mut cluster, 11, false).expect("replaces a voter");
+    assert_eq!(refusal_reason(redeem(&mut cluster, 12, false)), Some(Reason::LimitExceeded));
+    remove(&mut cluster, NodeId(2), None, true).expect("removed");
+    assert_eq!(refusal_reason(redeem(&mut cluster, 12, false)), Some(Reason::LimitExceeded));
 }
 
 #[test]

@@ -82,11 +82,12 @@ pub(crate) fn redeem(
         JoinKind::Replacement(_) if learner => {
             return refuse(Reason::InvalidArgument, "a replacement node must be a voter: start it without --learner");
         }
-        JoinKind::Replacement(old) => Some(old),
+        // The old node may have been removed since the token was created.
+        JoinKind::Replacement(old) => ctx.state.node(old).map(|_| old),
         JoinKind::Agent(_) => return join_tokens::rejected(),
     };
     let is_voter = !learner;
-    if is_voter && replaces.is_none() {
+    if is_voter && !replaces.is_some_and(|old| keeps_voter_count(ctx, old)) {
         checks::capacity("voters", ctx.state.voters().len(), VOTERS_MAX)?;
     }
     checks::address("peer", &info.peer_address)?;
@@ -169,6 +170,12 @@ fn place(ctx: &mut ApplyContext<'_>, node: NodeId, row: Node, placement: &Placem
     protection::reconcile_index(ctx);
     ctx.bump_trust_revision();
     Ok(Reply::Done)
+}
+
+/// Whether replacing `old` keeps the number of voters: it is a voter, and not part of an unfinished replacement.
+fn keeps_voter_count(ctx: &ApplyContext<'_>, old: NodeId) -> bool {
+    ctx.state.node(old).is_some_and(|row| row.is_voter && row.replaces.is_none())
+        && ctx.state.nodes().all(|(_, other)| other.replaces != Some(old))
 }
 
 /// Returns the node's ID if the same node was already admitted and has not reported yet.

@@ -148,6 +148,20 @@ fn quarantined_namespace_is_unusable_until_released() {
 }
 
 #[test]
+fn destroyed_namespace_is_not_quarantined() {
+    let waiting_period = Some(Millis::ZERO);
+    let destroy = || NamespaceCommand::Destroy { name: default_ns(), waiting_period, urgent: false, force: false };
+    let mut cluster = Cluster::initialized();
+    cluster.allow_immediate_destruction();
+    let mut restored = restore(&cluster.state, Some(QuarantineReason::NoLog));
+    restored.execute(destroy()).expect("destroyed after the restore");
+    assert!(restored.state.quarantine(&default_ns()).is_none());
+
+    cluster.execute(destroy()).expect("destroyed before the backup");
+    assert!(restore(&cluster.state, Some(QuarantineReason::NoLog)).state.quarantine(&default_ns()).is_none());
+}
+
+#[test]
 fn version_numbers_are_not_reused_after_restore() {
     let mut cluster = populated_cluster();
     let mut lost = Cluster { state: cluster.state.clone(), index: cluster.index };

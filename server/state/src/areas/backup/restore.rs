@@ -96,7 +96,7 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
         Some(_) => "none: the backup log is complete",
         None => "none: the node has every protected entry, or the operator confirmed that it was up to date",
     };
-    let reason = ctx.state.pending_review().quarantine_reason;
+    let reason = ctx.state.pending_review().quarantine_reason.or(*quarantine);
     ctx.audit_text("quarantine", reason.map_or(unquarantined, |reason| reason.as_str()));
     if *compromised {
         compromise::begin(ctx, None);
@@ -153,10 +153,10 @@ fn skip_versions(ctx: &mut ApplyContext<'_>, generations: u64) -> u64 {
     count
 }
 
-/// Quarantines all namespaces if there is a `reason`, and returns the number of quarantined namespaces.
+/// Quarantines all undestroyed namespaces if there is a `reason`, and returns the number of quarantined namespaces.
 fn quarantine_namespaces(ctx: &mut ApplyContext<'_>, reason: Option<QuarantineReason>) -> u64 {
     if let Some(reason) = reason {
-        let names: Vec<NamespaceName> = ctx.state.namespaces().map(|(name, _)| name.clone()).collect();
+        let names: Vec<NamespaceName> = ctx.state.undestroyed_namespaces().map(|(name, _)| name.clone()).collect();
         for name in &names {
             ctx.state.put_quarantine(name.clone(), Quarantine { reason, since: ctx.now, revision: ctx.revision });
             ctx.bump_namespace_revision(name);

@@ -100,6 +100,7 @@ fn execute(ctx: &mut ApplyContext<'_>, name: &NamespaceName, row: Namespace, urg
     ctx.state.cancel_scheduled_destructions(name, at(ctx));
     put(ctx, name, Namespace { lifecycle, kek_wrapped: Vec::new(), previous_keks: Vec::new(), ..row });
     ctx.state.remove_policy_set(&Scope::Namespace(name.clone()));
+    ctx.state.remove_quarantine(name);
     ctx.audit_count("keys", keys.all);
     ctx.effects.push(Effect::NamespaceDestroyed(name.clone()));
     erasure::begin_receipt(ctx, id, Vec::new(), urgent);

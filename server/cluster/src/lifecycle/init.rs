@@ -41,11 +41,7 @@ pub(crate) async fn init_cluster(node: &Arc<Node>, mut request: InitRequest) -> 
     if !matches!(node.phase(), Phase::Empty) {
         return Err(Refusal::new(Reason::AlreadyInitialized, "this node already belongs to a cluster"));
     }
-    if node.data_dir.join("audit").exists() {
-        // The audit directory is created only after node.json has been written, so node.json must have been lost.
-        let text = "this data directory was used by a cluster, but its node.json is missing: restore the file, or use an empty directory";
-        return Err(Refusal::new(Reason::AlreadyInitialized, text));
-    }
+    check_never_used(node)?;
     let InitRequest { trust_domain, operator_name, operator_spki, seal_shares, seal_threshold, .. } = request;
     if let (true, Some(path)) = (passphrase.is_empty(), &node.config.passphrase_file) {
         passphrase = seal::read_passphrase(path)?;
@@ -91,6 +87,16 @@ pub(crate) async fn init_cluster(node: &Arc<Node>, mut request: InitRequest) -> 
     node.set_phase(Phase::Unsealed(unsealed));
     tracing::info!(cluster = %cluster, "initialized the cluster");
     Ok(response)
+}
+
+/// Fails if the data directory has the files of a former node, which a new seal would make unreadable.
+pub(super) fn check_never_used(node: &Node) -> Result<(), Refusal> {
+    if node.data_dir.join("audit").exists() {
+        // The audit directory is created only after node.json has been written, so node.json must have been lost.
+        let text = "this data directory was used by a cluster, but its node.json is missing: restore the file, or use an empty directory";
+        return Err(Refusal::new(Reason::AlreadyInitialized, text));
+    }
+    Ok(())
 }
 
 /// The seal type of a new cluster: the configured one, or else the one that the arguments of `init` imply.

@@ -52,6 +52,7 @@ pub(crate) async fn redeem(node: &Arc<Node>, token: &str) -> Result<(), Refusal>
         tracing::info!("the data directory already belongs to the cluster; the join token was not used");
         return Ok(());
     }
+    super::init::check_never_used(node)?;
     let parsed = parsed?;
     if parsed.kind != TokenKind::Node {
         let text =

@@ -68,6 +68,10 @@ async fn node_with_reused_token_fails_to_start() {
     third.join(&token);
     expect!["error: the join token is unknown, used or expired: ask an admin for a new one (TOKEN_REJECTED)"]
         .assert_eq(&third.expect_startup_error());
+    // Even a valid token must not replace the seal of a node that has lost its `node.json`.
+    std::fs::create_dir(third.dir().join("audit")).expect("creates");
+    third.join(&create_join_token(&client, None).await);
+    assert!(third.expect_startup_error().contains("its node.json is missing"));
     let members = status(&client).await.expect("should get the cluster status").nodes;
     assert_eq!(members.len(), 2, "{members:?}");
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use server::backup::{BackupError, DrillOptions, DrillReport, QuarantineReason};
 use server::config::{BackupSettings, SealKind};
 use server::quorum_recovery::{RecoverOptions, RecoverOutcome};
-use server::restore::RestoreOptions;
+use server::restore::{RestoreOptions, Step};
 use types::{Action, Generation, Reason, Time};
 
 use crate::backup_restore::{restore, restore_options};
@@ -134,12 +134,13 @@ async fn restore_gives_the_exact_state_and_supersedes_the_old_node() {
     without_hsm.config.seal = Some(SealKind::Pkcs11);
     restore(without_hsm).await.expect_err("the seal cannot be created");
     assert!(read_files(&destination.dir()) == files, "a restore without a usable seal superseded the old cluster");
-    let restored = restore(options(true)).await.expect("restores");
+    fail_after_claim(options(true)).await;
+    let restored = restore(options(false)).await.expect("restores");
     assert_eq!((restored.quarantined, restored.replay.missing_count), (0, 0), "{:?}", restored.replay);
 
     // The marker alone stops the old node.
     let error = old.start_and_wait_for_failure(0).await;
-    assert!(error.contains("generation 2 has superseded this node"), "{error}");
+    assert!(error.contains("generation 3 has superseded this node"), "{error}");
 
     let new = old.start_restored(slot);
     let (client, admin) = (new.client().await, JsonClient::admin(&new));
@@ -159,6 +160,14 @@ async fn restore_gives_the_exact_state_and_supersedes_the_old_node() {
     }
     ciphertext(&client, &create_key(&client, "restored").await).await;
     new.stop_all().await;
+}
+
+/// Runs a restore that fails after it has written its generation marker.
+async fn fail_after_claim(options: RestoreOptions) {
+    let mut on_step =
+        |step: Step| if step == Step::SealWritten { Err(BackupError::Failed("disk full".into())) } else { Ok(()) };
+    let task = tokio::task::spawn_blocking(move || server::restore::restore(&options, &mut on_step));
+    assert!(matches!(task.await.expect("should finish"), Err(BackupError::Failed(text)) if text == "disk full"));
 }
 
 /// Tightens access in several ways. Returns calls that read them back, and their responses.

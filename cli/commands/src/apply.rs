@@ -110,7 +110,7 @@ fn read_files(paths: &[PathBuf]) -> Result<Vec<File>, Failure> {
 }
 
 /// Spells all paths in the same way, because `manifest` compares their text to find a file's `Scope`. They are relative
-/// if all are in the working directory. Stdin and pipes keep their names.
+/// if all are in the working directory. Stdin counts as a file in that directory, and pipes keep their names.
 fn normalize_paths(files: &mut [File]) -> io::Result<()> {
     let is_on_disk = |path: &str| !matches!(path, "-" | "/dev/stdin") && Path::new(path).is_file();
     let names: Vec<&mut String> = files.iter_mut().map(|file| &mut file.path).filter(|path| is_on_disk(path)).collect();
@@ -123,6 +123,11 @@ fn normalize_paths(files: &mut [File]) -> io::Result<()> {
     for (name, path) in names.into_iter().zip(&paths) {
         let relative = base.as_ref().and_then(|dir| path.strip_prefix(dir).ok());
         *name = relative.unwrap_or(path).to_string_lossy().into_owned();
+    }
+    if base.is_none() {
+        for stdin in files.iter_mut().filter(|file| file.path == "-") {
+            stdin.path = std::path::absolute("-")?.to_string_lossy().into_owned();
+        }
     }
     Ok(())
 }
@@ -166,5 +171,14 @@ mod tests {
         let paths = ["src/lib.rs".into(), "./src//lib.rs".into(), "src/audit/../lib.rs".into(), absolute];
         let names: Vec<String> = read_files(&paths).expect("reads").into_iter().map(|file| file.path).collect();
         assert_eq!(names, ["src/lib.rs"; 4]);
+    }
+
+    #[test]
+    fn stdin_stays_beside_the_working_directorys_scope() {
+        let mut files =
+            ["Cargo.toml", "-", "../Cargo.toml"].map(|path| File { path: path.into(), text: String::new() });
+        normalize_paths(&mut files).expect("resolves");
+        let [scope, stdin, _] = &files;
+        assert_eq!(Path::new(&scope.path).parent(), Path::new(&stdin.path).parent());
     }
 }

@@ -26,6 +26,7 @@ use state::{AuditLeaf, NodeInfo, State};
 use tokio::runtime::Handle;
 use types::{ClusterId, Generation, NodeId, SpkiHash, Time, limits};
 
+use super::join_socket::JOIN_SOCKET;
 use super::staging;
 use crate::backup::destination::Destination;
 use crate::backup::generation::{NewGeneration, start_generation};
@@ -478,8 +479,15 @@ fn check_empty(data: &Path) -> Result<(), BackupError> {
     };
     for entry in entries {
         let name = entry.map_err(BackupError::io(data))?.file_name();
-        let leftovers =
-            [staging::INCOMPLETE, staging::LOCK, IDENTITY_FILE, "addresses.json", "admin.sock", "lost+found"];
+        let leftovers = [
+            staging::INCOMPLETE,
+            staging::LOCK,
+            IDENTITY_FILE,
+            "addresses.json",
+            "admin.sock",
+            JOIN_SOCKET,
+            "lost+found",
+        ];
         if !leftovers.iter().any(|ignored| name == *ignored) {
             return Err(BackupError::NotEmpty { path: data.to_owned() });
         }

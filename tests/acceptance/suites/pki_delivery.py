@@ -166,7 +166,9 @@ class Delivery(PkiCase):
         cluster.add_agent("lost", files=[table], namespace="pay")
         cluster.cli("role", "grant", f"{WORKLOADS}/lost", "certificate-requester", "--namespace", "pay")
         selector = f"unix:uid:{os.geteuid()}"
-        cluster.cli("entry", "create", "lost", "--namespace", "pay", "--parent", "agents/lost", "--selector", selector)
+        # A longer TTL would delay the authority rotations of the other tests.
+        flags = ["--parent", "agents/lost", "--selector", selector, "--ttl", "60s"]
+        cluster.cli("entry", "create", "lost", "--namespace", "pay", *flags)
         wait_for("the certificate", (files / "fullchain.pem").exists)
         cluster.cli("agent", "ban", "lost")
         states = lambda workload: {row["state"] for row in self.inventory(workload)}

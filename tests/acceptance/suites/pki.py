@@ -313,12 +313,8 @@ class Verifiers(PkiCase):
             self.pki("issuer", "create", name, "--subject", f"CN={name},O=Example,C=US", "--self-signed", *flags)
             issuers.append(name)
 
-        requests = {
-            profile: [make_csr(self.cluster, f"subjectAltName = {names}", key=new_key(key)) for names, key in leaves]
-            for profile, (_, leaves) in self.PROFILES.items()
-        }
         reasons = itertools.cycle(self.REASONS.split())
-        cases = [case for issuer in issuers for case in self.write_cases(issuer, requests, reasons)]
+        cases = [case for issuer in issuers for case in self.write_cases(issuer, reasons)]
         # Each verifier must also be able to fail.
         swapped = shutil.copytree(cases[0], self.cluster.directory / "swapped")
         shutil.copy(swapped / "revoked.pem", swapped / "valid.pem")
@@ -330,16 +326,18 @@ class Verifiers(PkiCase):
                     run(*command, int(time.time()), swapped)
                 self.assertRegex(caught.exception.done.stderr, r"certificate revoked|valid\.pem: .*true")
 
-    def write_cases(self, issuer, requests, reasons):
+    def write_cases(self, issuer, reasons):
         """Yields a directory for each profile, with the files that the verifiers read."""
         step(f"issue and revoke under {issuer}")
         chain, empty = self.cluster.cli("ca", "issuer", "chain", issuer), self.cluster.cli("ca", "crl", issuer)
-        for profile, (flags, _) in self.PROFILES.items():
+        for profile, (flags, leaves) in self.PROFILES.items():
             name = f"{issuer}-{profile}"
             case = self.cluster.directory / name
             case.mkdir()
             self.pki("profile", "create", name, "--issuer", issuer, "--dns-suffix", SUFFIX, *flags)
-            for file, csr in zip(("valid.pem", "revoked.pem"), requests[profile]):
+            for file, (names, key) in zip(("valid.pem", "revoked.pem"), leaves):
+                # No issuer certifies a key again after it was revoked as compromised.
+                csr = make_csr(self.cluster, f"subjectAltName = {names}", key=new_key(key))
                 shutil.copy(self.issue(name, "--csr", csr), case / file)
             self.pki("certificate", "revoke", "--file", case / "revoked.pem", "--reason", next(reasons))
             (case / "chain.pem").write_text(chain)

@@ -84,7 +84,7 @@ def resolve_links(text, page, linked):
 
 def book_path(path):
     """The path in the book of a file or directory of the repository."""
-    # mdBook turns SUMMARY.md into the sidebar, so a link to it needs a page of its own.
+    # mdBook turns docs/SUMMARY.md into the sidebar, so a link to it needs a page of its own.
     if path.startswith("docs/") and path != "docs/SUMMARY.md" and not (REPOSITORY / path).is_dir():
         return path.removeprefix("docs/")
     return f"source/{path.removesuffix('.md')}.md"

@@ -96,7 +96,9 @@ async fn check_health(socket: &Path, context: &Context) -> Result<(), Failure> {
     let response = timed_result.map_err(|_| Failure::new(Exit::Unavailable, "timed out waiting for the agent"))?;
     let condition =
         response.map_err(|error| Failure::from(error).hint("check `--socket` and that `chancery agent` is running"))?;
-    context.print_as(&json!({ "healthy": true }), health_result(condition)?)
+    let socket = socket.display().to_string();
+    let text = health_result(condition).map_err(|failure| failure.with_prefix(&socket))?;
+    context.print_as(&json!({ "healthy": true, "socket": socket }), &format!("{socket}: {text}"))
 }
 
 /// Maps the agent's condition to a success message, or to a failure with a nonzero exit code.

@@ -84,7 +84,8 @@ class Guide(ClusterCase):
         self.assertRaisesRegex(CommandFailed, "certificate revoked", self.connect, "-crl_check", "-crl_download")
         issue, output = blocks("Issue a certificate for nginx", "sh")[0]
         self.assertRaisesRegex(CommandFailed, "already exists", self.run_block, issue, output, "alice")
-        self.run_block(f"{issue.strip()} --replace-key", output, "alice")
+        revoke = "`chancery ca certificate revoke … --reason superseded --namespace pay`\n"
+        self.run_block(f"{issue.strip()} --replace-key", revoke + output, "alice")
         self.assertIn("/pki/corp/2.crl", x509(certificate, "-ext", "crlDistributionPoints"))
         nginx.child.send_signal(signal.SIGHUP)
         wait_for("the new certificate", lambda: self.connect("-crl_check", "-crl_download"))

@@ -564,8 +564,14 @@ class LiveMove(VaultTest):
         self.assertEqual(job.write("jobs/rewrap/Rows", ciphertext=old)["key_version"], 2)
 
         migrate(vault, "finish", "jobs/Rows")
+        self.assertEqual(migrate(vault, "finish", "jobs/Rows")["jobs/Rows"]["action"], "unchanged")
         vault.write("jobs/keys/Rows/rotate")
         self.assertRaises(CommandFailed, migrate, vault, "apply", "jobs/Rows", "--yes")
+        for reason in ("Vault created v3", "check values for v3 differ"):
+            with self.assertRaises(CommandFailed) as caught:
+                migrate(vault, "finish", "jobs/Rows")
+            self.assertIn(reason, caught.exception.done.stdout)
+            nodes[0].write("jobs/keys/Rows/rotate")
 
     def rotate_all(self, server):
         for name in KEYS:

@@ -11,7 +11,7 @@ use chancery_client::proto::ca::v1::{Certificate, CreateCertificateRequest, List
 use chancery_client::{CertificateKey, CertificateKeyType};
 use clap::Args;
 use cli_common::input::pagination::fetch_all;
-use cli_common::input::values::{choice_parser, parse_dns_name, parse_duration, to_wire_duration};
+use cli_common::input::values::{choice_parser, namespace_of, now, parse_dns_name, parse_duration, to_wire_duration};
 use cli_common::output::fields::{table_time, to_pem};
 use cli_common::output::{api_json, note, printable};
 use cli_common::{Context, Exit, Failure};
@@ -60,7 +60,7 @@ pub(crate) struct IssueArgs {
     /// Type of the key that is generated on this machine [default: that of the replaced key, or ecdsa-p256]
     #[arg(long, value_name = "TYPE", value_parser = choice_parser(KEY_TYPES))]
     key_type: Option<CertificateKeyType>,
-    /// Replace an existing key.pem, to renew a certificate in place
+    /// Replace an existing key.pem, to renew a certificate in place; this does not revoke the old certificate
     #[arg(long)]
     replace_key: bool,
     /// Write cert.pem, chain.pem, fullchain.pem and, without --csr, key.pem to this directory
@@ -116,7 +116,11 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
     } else {
         format!("the certificate was issued: get it with `chancery ca certificate export {}`", issued.serial)
     };
+    let replaced = replacement_note(dir, &issued);
     write_files(dir, &issued, key.as_ref()).map_err(|failure| failure.hint(hint))?;
+    if let Some(text) = replaced {
+        note(&text);
+    }
     let summary = format!("issued {} for {names}, valid until {expiry} → {}", issued.serial, dir.display());
     context.print_as(&IssuedView { certificate: issued, written_to: Some(dir) }, &summary)
 }
@@ -229,6 +233,21 @@ fn read_key_type(path: &Path) -> Option<CertificateKeyType> {
     let content = Zeroizing::new(std::fs::read(path).ok()?);
     let pkcs8 = crypto::pki_file::private_key(&content).ok()?;
     detect_key_type(pkcs8.expose())
+}
+
+/// Returns a note about the unexpired certificate in `dir` that `issued` will overwrite, if there is one.
+fn replacement_note(dir: &Path, issued: &Certificate) -> Option<String> {
+    let path = Some(dir.join("cert.pem")).filter(|path| path.is_file())?;
+    let certificates = PkiFile::open(&path).ok()?.parse(crypto::pki_file::certificates).ok()?;
+    let old = ca::pki::inspect(certificates.first()?).ok().filter(|old| old.not_after > now())?;
+    let (serial, expiry) = (old.serial?.to_hex(), old.not_after);
+    let text = format!("note: the replaced certificate stays valid until {expiry}, unless it is revoked");
+    // Only a certificate in the inventory has a name, and can be revoked by its serial number.
+    let Some(namespace) = namespace_of(&issued.name) else { return Some(text) };
+    Some(format!(
+        "{text}: once it is out of use, run `chancery ca certificate revoke {serial} --reason superseded \
+         --namespace {namespace}`"
+    ))
 }
 
 fn write_files(dir: &Path, issued: &Certificate, key: Option<&LocalKey<'_>>) -> Result<(), Failure> {

@@ -126,7 +126,7 @@ pub(crate) struct CreateArgs {
     /// Minimum rotation period for the namespace's keys
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     min_rotation_period: Option<Millis>,
-    /// DNS suffix that the namespace's entries may use; may be repeated
+    /// DNS suffix that the namespace's entries and certificate profiles may use; may be repeated
     #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = cli_common::input::values::parse_dns_name)]
     dns_suffixes: Vec<String>,
     /// SPIFFE ID path prefix that the namespace owns in addition to /ns/NAME/, for example /billing; may be repeated
@@ -173,7 +173,7 @@ pub(crate) struct NamespaceChangeArgs {
     /// Minimum rotation period for the namespace's keys
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     min_rotation_period: Option<Millis>,
-    /// Add a DNS suffix that the namespace's entries may use; may be repeated
+    /// Add a DNS suffix that the namespace's entries and certificate profiles may use; may be repeated
     #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = cli_common::input::values::parse_dns_name)]
     dns_suffixes: Vec<String>,
     /// Remove this DNS suffix; may be repeated

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use chancery_client::Client;
 use chancery_client::envelope::{AssociatedData, EnvelopeError, HEADER_BYTES, Header};
+use chancery_client::proto::kms::v1::Key;
 use cli_common::Failure;
 use cli_common::input::values::{decode_base64, namespace_of, short_name};
 use cli_common::output::write_bytes;
@@ -143,7 +144,8 @@ pub(crate) async fn explain(
     let namespace = &binding.namespace;
     let key = match find_key(client, format!("namespaces/{namespace}"), &header.key_id.to_hex()).await {
         Ok(Some(key)) if is_disabled => {
-            return failure.hint(format!("the ciphertext needs `{}` v{}", short_name(&key.name), header.version));
+            let command = enable_command(&key, header.version, failure.message());
+            return failure.hint(format!("{command} --namespace {namespace}"));
         }
         _ if is_disabled => return failure,
         Ok(Some(key)) => key,
@@ -177,9 +179,34 @@ pub(crate) fn damaged() -> Failure {
     invalid("the ciphertext is damaged or incomplete").hint("get another copy of it")
 }
 
+/// Returns the command that resolves a `KEY_DISABLED` refusal. Only its `message` has the state of the version.
+fn enable_command(key: &Key, version: u32, message: &str) -> String {
+    let verb = if message.contains("scheduled for destruction") { "restore" } else { "enable" };
+    let command = format!("chancery key {verb} {}", short_name(&key.name));
+    if key.enabled && key.scheduled_destroy_time.is_none() { format!("{command} --version {version}") } else { command }
+}
+
 fn invalid(message: &str) -> Failure {
     EnvelopeError::Refused(Refusal::new(Reason::InvalidCiphertext, message)).into()
 }
 
 /// Maximum length of a ciphertext that a node decrypts: header, plaintext and tag.
 pub(crate) const UNARY_BYTES_MAX: usize = HEADER_BYTES + UNARY_PLAINTEXT_BYTES_MAX + 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hint_enables_or_restores_the_key_or_its_version() {
+        for (enabled, message, expected) in [
+            (false, "the key is disabled", "chancery key enable a"),
+            (false, "the key is scheduled for destruction", "chancery key restore a"),
+            (true, "this key version is disabled", "chancery key enable a --version 2"),
+            (true, "this key version is scheduled for destruction", "chancery key restore a --version 2"),
+        ] {
+            let key = Key { name: "namespaces/pay/keys/a".to_owned(), enabled, ..Key::default() };
+            assert_eq!(enable_command(&key, 2, message), expected);
+        }
+    }
+}

@@ -85,6 +85,8 @@ pub(super) struct Translation {
     pub(super) narrowings: BTreeSet<String>,
     /// The patterns on which the rules give nothing here, because those paths do not move.
     pub(super) unused: BTreeSet<String>,
+    /// The routes that the rules allow in a mount that moves, but that are absent or only for admins here.
+    pub(super) lost: BTreeSet<String>,
 }
 
 /// Returns the routes of a mount to which rules can give access.
@@ -141,7 +143,7 @@ pub(super) fn translate(
             }
         }
     }
-    result.unused.extend(engines.iter().flat_map(|engine| lost_paths(rules, engine)));
+    result.lost.extend(engines.iter().flat_map(|engine| lost_paths(rules, engine)));
     for ((namespace, operation), (actions, conditions)) in permits {
         let actions = actions.iter().map(|name| format!("Action::\"{name}\"")).collect::<Vec<_>>().join(", ");
         let longest = conditions.iter().map(|condition| condition.len() + 8).max().unwrap_or(1);
@@ -160,7 +162,15 @@ pub(super) fn translate(
 fn lost_paths(rules: &[Rule], engine: &Engine) -> Vec<String> {
     let lost = if engine.is_transit { LOST_TRANSIT_ROUTES } else { LOST_PKI_ROUTES };
     let given = lost.split(' ').filter_map(|route| route.split_once(':')).filter(|(operation, route)| {
-        rules.iter().any(|it| it.gives(operation) && it.below(&engine.path).is_some_and(|it| acl::overlap(&it, route)))
+        let covers =
+            |pattern: String| acl::matches(&pattern, route) && (pattern.ends_with('*') || !route.ends_with('*'));
+        let denies =
+            |rule: &Rule| rule.is_certain() && rule.has("deny") && rule.below(&engine.path).is_some_and(covers);
+        rules.iter().any(|rule| {
+            rule.gives(operation)
+                && rule.below(&engine.path).is_some_and(|it| acl::overlap(&it, route))
+                && !rules.iter().any(|other| denies(other) && other.overrides(rule, operation))
+        })
     });
     given.map(|(_, route)| format!("{}/{route}", engine.path)).collect()
 }
@@ -261,7 +271,7 @@ mod tests {
     #[test]
     fn patterns_stay_open_and_losses_are_named() {
         let policy = "a/t/decrypt/*=update a/t/decrypt/payroll=deny a/t/decrypt/x=limited p/sign/+=update kv/*=read";
-        let Translation { statements, narrowings, unused } =
+        let Translation { statements, narrowings, unused, .. } =
             translate(&rules(policy), &engines(), PRINCIPAL, str::to_owned);
         expect![[r#"
             permit (principal == Workload::"spiffe://td/ns/pay/login/a", action in [Action::"CreateCertificate", Action::"Decrypt", Action::"GetKey"], resource)
@@ -274,7 +284,15 @@ mod tests {
         assert_eq!(Vec::from_iter(narrowings), ["`a/t/decrypt/x` is denied, because it has `denied_parameters`"]);
         assert_eq!(Vec::from_iter(unused), ["kv/*"]);
         let partly = translate(&rules("p/roles/*=read,update"), &engines(), PRINCIPAL, str::to_owned);
-        assert_eq!(Vec::from_iter(partly.unused), ["p/roles/+"]);
+        assert_eq!(Vec::from_iter(partly.lost), ["p/roles/+"]);
+    }
+
+    #[test]
+    fn denied_routes_are_not_lost() {
+        let policy = "a/t/+/k=read a/t/backup/*=deny a/t/export/*=deny a/t/byok-export/other=deny";
+        let Translation { unused, lost, .. } = translate(&rules(policy), &engines(), PRINCIPAL, str::to_owned);
+        assert!(unused.is_empty(), "{unused:?}");
+        assert_eq!(Vec::from_iter(lost), ["a/t/byok-export/*"]);
     }
 
     #[test]

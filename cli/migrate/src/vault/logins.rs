@@ -340,10 +340,17 @@ async fn add_login(
         item.advise(Urgency::BeforeSwitch, RESTRICTED_SECRET_ID);
     }
     if !translation.unused.is_empty() {
-        item.advise(Urgency::StaysInVault, "The login also has paths that do not move. `--details` lists them.");
+        let text = "The login also has paths that do not move. `--details` lists them, and `verify --audit-log` shows \
+                    whether it uses them.";
+        item.advise(Urgency::StaysInVault, text);
+    } else if !translation.lost.is_empty() {
+        let text = "The login's policies also cover operations that it cannot call here. `--details` lists them. It \
+                    can switch unless it uses them, which `verify --audit-log` shows.";
+        item.advise(Urgency::BeforeSwitch, text);
     }
     item.warnings.extend(translation.narrowings);
-    item.warnings.extend(translation.unused.iter().map(|pattern| format!("`{pattern}` does not move")));
+    item.warnings
+        .extend(translation.unused.union(&translation.lost).map(|pattern| format!("`{pattern}` does not move")));
 
     declare(plan, item, Login { path, role, current: current.cloned(), section, access, accessors });
 }

@@ -262,7 +262,10 @@ impl Plan<'_> {
             }
             if requires_approval && step.new_key.is_some() {
                 let text = "Have the approvers ready. `apply` waits for one approval of all configuration, and then \
-                            for an approval of each key's import.";
+                            for separate approvals of the wrapping key, each key's import, each key's raised minimum \
+                            version and each issuer's chain. `finish` waits for one more. `verify` and `finish` use \
+                            the keys, so have another admin run `chancery role grant operators/YOU key-user \
+                            --namespace NAMESPACE --ttl 8h`.";
                 step.item.advise(Urgency::BeforeApply, text);
             }
         }
@@ -329,10 +332,16 @@ pub(super) fn mask(paths: &[&str]) -> Option<FieldMask> {
 
 async fn wait_for_approval(announced: &mut Option<String>, instructions: String) {
     if announced.as_ref() != Some(&instructions) {
-        note(&format!("{instructions}\nThis command continues once it is approved."));
+        note(&waiting_note(&instructions));
     }
     *announced = Some(instructions);
     tokio::time::sleep(APPROVAL_POLL_INTERVAL).await;
+}
+
+/// Returns the instructions for an approval without the advice to repeat the request, which this command does itself.
+fn waiting_note(instructions: &str) -> String {
+    let instructions = instructions.replace(", then send the request again", "");
+    format!("{instructions}\nThis command continues once it is approved.")
 }
 
 /// Converts the error of a request to a failure whose message starts with the request's source.
@@ -340,4 +349,15 @@ fn attribute(requests: &manifest::Plan, StepError { step, reason, message }: Ste
     let source = steps::culprit(requests, step as usize, &message).map_or("", |change| change.file.as_str());
     let reason = Reason::parse(&reason).unwrap_or(Reason::Internal);
     Failure::from_item_refusal(Refusal::new(reason, format!("{source}: {message}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_does_not_ask_to_repeat_the_request() {
+        let text = waiting_note(&types::approvals::awaiting_signatures(types::Revision(7), 1, 2).message);
+        assert!(text.ends_with("approve approvals/7`\nThis command continues once it is approved."), "{text}");
+    }
 }

@@ -230,6 +230,16 @@ impl SourceKey {
         Err(Failure::new(Exit::Conflict, message))
     }
 
+    /// Checks that Vault has no later version than the finished `key`.
+    pub(super) fn check_not_ahead_of(&self, key: &Key) -> Result<(), Failure> {
+        let latest = self.latest_version();
+        if latest > key.primary_version {
+            let message = format!("the servers have diverged: Vault created v{latest} after `finish`");
+            return Err(Failure::new(Exit::Conflict, message));
+        }
+        Ok(())
+    }
+
     pub(super) async fn read_backup(&self, migration: &Migration) -> Result<Backup, Failure> {
         let json = migration.vault.backup(&self.mount, &self.name).await?;
         let backup =
@@ -328,10 +338,7 @@ fn plan_key<'a>(
     if let Some(key) = existing {
         source.check_is_source_of(key)?;
         if !key.rotation_paused {
-            if latest > key.primary_version {
-                let message = format!("the servers have diverged: Vault created v{latest} after `finish`");
-                return Err(Failure::new(Exit::Conflict, message));
-            }
+            source.check_not_ahead_of(key)?;
             (item.action, item.detail) = (Action::Unchanged, "finished, so it no longer follows Vault".to_owned());
             let key = key.clone();
             let compare =

@@ -60,7 +60,7 @@ pub(super) async fn verify(migration: &Migration) -> Result<Report, Failure> {
 
 /// Runs `migrate vault finish`. No key is finished unless all keys and logins are verified.
 pub(super) async fn finish(migration: &Migration, context: &Context) -> Result<Report, Failure> {
-    // A key that was finished earlier may have rotated since.
+    // A key that was finished earlier may have rotated here since, so it has its own check.
     let is_finished = |pair: &Pair| match (&pair.source, &pair.key) {
         (Ok(source), Some(key)) => !key.rotation_paused && source.check_is_source_of(key).is_ok(),
         _ => false,
@@ -74,6 +74,13 @@ pub(super) async fn finish(migration: &Migration, context: &Context) -> Result<R
     }
     let mut report = check_all(migration, pairs).await;
     report.0.extend(access::verify(migration).await?);
+    for pair in &finished {
+        let mut item = pair.item(Action::Unchanged, "finished earlier".to_owned());
+        if let Err(failure) = pair.check_finished(migration).await {
+            item.fail(&failure);
+        }
+        report.0.push(item);
+    }
     if report.check(super::RETRY_HINT).is_ok() {
         for (item, advice) in report.0.iter_mut().zip(advice) {
             item.action = Action::Finished;
@@ -81,7 +88,6 @@ pub(super) async fn finish(migration: &Migration, context: &Context) -> Result<R
         }
         resume_rotation(&Connection::new(&migration.client, context), &report.0, context.dry_run()).await?;
     }
-    report.0.extend(finished.iter().map(|pair| pair.item(Action::Unchanged, "finished earlier".to_owned())));
     report.0.extend(local_only.into_iter().filter(|item| !item.advice.is_empty()));
     Ok(report)
 }
@@ -200,6 +206,13 @@ impl Pair {
         let mut item = Item::new("key", &self.path, action, detail);
         item.target = self.key.as_ref().map(|key| key.name.clone()).unwrap_or_default();
         item
+    }
+
+    /// Checks that Vault has not rotated a finished key. If both servers have, only the check values differ.
+    async fn check_finished(&self, migration: &Migration) -> Result<(), Failure> {
+        let (Ok(source), Some(key)) = (&self.source, &self.key) else { return Ok(()) };
+        source.check_not_ahead_of(key)?;
+        compare_versions(&migration.client, key, &source.read_backup(migration).await?).await
     }
 
     /// Checks every usable version, and returns a description of what was checked.

@@ -125,6 +125,8 @@ pub enum KeyKind {
     Encryption,
     /// A masking key. It never rotates by itself, because that would break joins.
     Masking,
+    /// A convergent encryption key. Rotating it would break lookups by ciphertext.
+    Convergent,
     /// A KMIP object. Its client reads it, and only that client can replace it.
     Kmip,
     /// A signing, MAC, asymmetric decryption or import key.

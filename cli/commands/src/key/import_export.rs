@@ -151,6 +151,9 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
         pending.update(&wrapped, std::slice::from_ref(&result))?;
     }
     let response = result.map_err(to_failure)?;
+    if let Some(warning) = super::views::rotation_warning(&response) {
+        cli_common::output::note(warning);
+    }
     let (mut version, mut check_value) = (response.primary_version, response.check_value.clone());
     if args.pre_active && !validate_only {
         let newest = newest_version(&keys, name.clone()).await?;

@@ -333,6 +333,9 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         client = client.with_timeout(context.rsa_timeout());
     }
     let key = client.keys().create(request).await?;
+    if let Some(warning) = views::rotation_warning(&key) {
+        note(warning);
+    }
     if declines_rotation && key.rotate_after.is_some_and(|limits| limits.uses != 0) {
         note("note: `--rotate-after-uses none` does not apply to a new Vault key, whose random nonces could collide");
     }
@@ -605,6 +608,9 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         ..Default::default()
     };
     let key = keys.update(request).await.hint_for(Reason::VersionInUse, version_usage_hint(&args.key))?;
+    if let Some(warning) = views::rotation_warning(&key) {
+        note(warning);
+    }
     let rotation_note = match key.rotation_period {
         _ if !fields.iter().any(|(path, changes)| *changes && path.starts_with("rotat")) => String::new(),
         _ if key.rotation_paused => "; rotation is paused".to_owned(),

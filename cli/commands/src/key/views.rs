@@ -153,6 +153,15 @@ pub(crate) fn next_rotation_suffix(key: &kms::Key) -> String {
     ForecastView::from_key(key).map(|forecast| format!("; next rotation {}", forecast.summary())).unwrap_or_default()
 }
 
+/// Returns a warning if the key is convergent and is set to rotate automatically.
+pub(super) fn rotation_warning(key: &kms::Key) -> Option<&'static str> {
+    let rotates = key.rotation_period.is_some() || !limits_summary(key.rotate_after).is_empty();
+    (rotates && key.derivation() == kms::Derivation::Convergent).then_some(
+        "warning: this convergent key is set to rotate, after which lookups by ciphertext miss every stored value \
+         until it is rewrapped; if you rely on such lookups, turn rotation off with `chancery key update`",
+    )
+}
+
 /// Formats usage limits, or returns an empty string if none is set.
 fn limits_summary(limits: Option<kms::UsageLimits>) -> String {
     let kms::UsageLimits { uses, bytes } = limits.unwrap_or_default();
@@ -264,6 +273,15 @@ mod tests {
             rotation_forecast: forecast,
             ..kms::Key::default()
         }
+    }
+
+    #[test]
+    fn only_a_rotating_convergent_key_gets_a_warning() {
+        let convergent = kms::Key { derivation: kms::Derivation::Convergent.into(), ..Default::default() };
+        assert_eq!((rotation_warning(&convergent), rotation_warning(&key(0, None))), (None, None));
+        assert!(rotation_warning(&kms::Key { derivation: convergent.derivation, ..key(0, None) }).is_some());
+        let rotate_after = Some(kms::UsageLimits { uses: 5_000, bytes: 0 });
+        assert!(rotation_warning(&kms::Key { rotate_after, ..convergent }).is_some());
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub(super) static CHECKS: &[Check] = &[
         title: "Encryption keys rotate at least yearly",
         description: "Fails for an enabled symmetric encryption key that has no rotation period, or one over 365 \
                       days, or whose rotation is paused. Masking keys and KMIP objects never rotate by themselves and \
-                      are not examined.",
+                      are not examined. Neither are convergent keys, because rotation breaks lookups by ciphertext.",
         remediation: "chancery key update KEY --rotation-period 365d --namespace NAMESPACE",
         rule: key_rotation,
     },
@@ -31,7 +31,7 @@ pub(super) static CHECKS: &[Check] = &[
         id: "key-age",
         title: "No key version is primary for over two years",
         description: "Fails for an enabled key whose primary version has been primary for more than 730 days. Masking \
-                      keys and KMIP objects are not examined.",
+                      keys, convergent keys and KMIP objects are not examined.",
         remediation: "chancery key rotate KEY --namespace NAMESPACE",
         rule: key_age,
     },
@@ -99,8 +99,8 @@ fn key_rotation_on_time(facts: &Facts) -> Outcome {
 }
 
 fn key_age(facts: &Facts) -> Outcome {
-    let keys = enabled(facts).filter(|key| !matches!(key.kind, KeyKind::Masking | KeyKind::Kmip));
-    Outcome::each("enabled keys other than masking keys and KMIP objects", keys, |key| {
+    let keys = enabled(facts).filter(|key| !matches!(key.kind, KeyKind::Masking | KeyKind::Convergent | KeyKind::Kmip));
+    Outcome::each("enabled keys other than masking keys, convergent keys and KMIP objects", keys, |key| {
         let age = facts.time.since(key.primary_since);
         (age > KEY_AGE_MAX).then(|| (&key.resource, format!("has had the same primary version for {age}")))
     })

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use compliance::facts::{self, CERTIFICATE_NOTICE, Facts, INACTIVITY_MAX, KeyKind, LocalNode, Log, Search};
 use crypto::asymmetric::KeyType;
 use kms::masking::Template;
+use kms::vault::Derivation;
 use kms::{Algorithm, Purpose};
 use policy::{Authorizer, Context, Request, Resource};
 use state::rows::NamespaceLifecycle;
@@ -80,6 +81,7 @@ fn keys(state: &State) -> Vec<facts::Key> {
         Some(facts::Key {
             resource: format!("namespaces/{namespace}/keys/{name}"),
             kind: match key.algorithm.purpose() {
+                Purpose::EncryptDecrypt if key.derivation() == Derivation::Convergent => KeyKind::Convergent,
                 Purpose::EncryptDecrypt => KeyKind::Encryption,
                 Purpose::Kmip => KeyKind::Kmip,
                 purpose if purpose.is_masking() => KeyKind::Masking,

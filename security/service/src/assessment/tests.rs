@@ -11,6 +11,7 @@ use compliance::Status;
 use compliance::facts::{Integrity, Search};
 use kernel::node::policies::PolicyCache;
 use kms::masking::{MaskingSettings, Template};
+use kms::vault::{Derivation, VaultSettings};
 use kms::{Algorithm, KeySettings, WrappedMaterial};
 use state::rows::SecuritySettings;
 use state::{
@@ -143,6 +144,8 @@ fn key_settings_decide_the_key_checks() {
     };
     cluster.create_key("good", Algorithm::Aes256Gcm, rotating());
     cluster.create_key("cards", Algorithm::Ff1Aes256, cards(4));
+    let vault = Some(Box::new(VaultSettings { derivation: Derivation::Convergent, ..VaultSettings::default() }));
+    cluster.create_key("convergent", Algorithm::VaultAes256Gcm, KeySettings { vault, ..KeySettings::default() });
     for check in ["key-rotation", "key-algorithm", "key-strength", "key-export", "key-destruction-delay"] {
         assert_eq!(cluster.result(check, 0), "pass", "{check}");
     }

@@ -9,6 +9,8 @@ use super::metrics::Metrics;
 use super::{CheckResult, Report};
 
 const NEEDS_UNSEALED_NODE: &str = "needs an unsealed node";
+const STARTING: &str = "not known until the node has caught up";
+const SURVIVES_SITE: &str = "survives{loss=\"site\"}";
 const SEE_STATUS: &str = "`chancery cluster status` shows the cause";
 
 pub(super) fn check_node(metrics: &Metrics, belongs_to_a_cluster: bool, report: &mut Report) {
@@ -116,6 +118,8 @@ pub(super) fn check_backups(config: &Config, metrics: Option<&Metrics>, now: Tim
         None if metrics.is_set("backup_failing") => {
             report.fail("backups", format!("cannot write to {destination}"), fix);
         }
+        // A node reads the destination and assesses the sites only once it has caught up.
+        None if metrics.value(SURVIVES_SITE).is_none() => report.skip("backups", STARTING),
         None => report.warn("backups", format!("none in {destination} yet"), "run this command again in a minute"),
     }
 }
@@ -125,8 +129,8 @@ pub(super) fn check_sites(metrics: Option<&Metrics>, report: &mut Report) {
     if metrics.is_set("protection_stalled") {
         return report.fail("sites", "new keys and revocations cannot be protected", SEE_STATUS);
     }
-    match metrics.value("survives{loss=\"site\"}") {
-        None => report.skip("sites", NEEDS_UNSEALED_NODE),
+    match metrics.value(SURVIVES_SITE) {
+        None => report.skip("sites", STARTING),
         Some(recovery) if recovery > 0.0 => {
             let text = match recovery {
                 3.0.. => "the cluster survives the loss of a site without an operator",
@@ -259,7 +263,7 @@ mod tests {
                                fix: if cluster time is wrong, correct the nodes' clocks and run `chancery cluster reset-time`; otherwise run `chancery cluster confirm-time`
                 FAIL  backups  the newest in /backups is dated in the future
                                fix: see the check `clock`
-                skip  sites    needs an unsealed node
+                skip  sites    not known until the node has caught up
                 ok    expiry   no certificate or credential expires soon"#]],
         );
     }
@@ -273,7 +277,7 @@ mod tests {
                 ok    clock    0ms from cluster time
                 FAIL  backups  the latest attempt failed; the newest in /backups is 1h 1m old
                                fix: look for `backup` in the leader's log
-                skip  sites    needs an unsealed node
+                skip  sites    not known until the node has caught up
                 ok    expiry   no certificate or credential expires soon"#]],
         );
     }
@@ -294,6 +298,19 @@ mod tests {
     }
 
     #[test]
+    fn joining_node_does_not_report_missing_backups() {
+        check(
+            "ready 1\nbackup_last_success_timestamp_seconds 0",
+            &expect_test::expect![[r#"
+                ok    node     ready
+                ok    clock    0ms from cluster time
+                skip  backups  not known until the node has caught up
+                skip  sites    not known until the node has caught up
+                ok    expiry   no certificate or credential expires soon"#]],
+        );
+    }
+
+    #[test]
     fn reports_clones_and_quarantine() {
         check(
             "ready 1\nbackup_last_success_timestamp_seconds 999400\ncloned_nodes 1\nrestore_quarantined 2",
@@ -303,7 +320,7 @@ mod tests {
                                fix: `chancery cluster status` shows the cause
                 ok    clock    0ms from cluster time
                 ok    backups  the newest in /backups is 10m old
-                skip  sites    needs an unsealed node
+                skip  sites    not known until the node has caught up
                 WARN  restore  namespaces or identity providers are still in restore quarantine
                                fix: review and release each, as docs/operate/backup.md describes
                 ok    expiry   no certificate or credential expires soon"#]],

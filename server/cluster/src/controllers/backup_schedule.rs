@@ -41,6 +41,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
         return;
     }
     let work = async {
+        super::wait_for_admission(&unsealed).await;
         loop {
             let epoch = unsealed.state().time_epoch();
             let pause = reconcile(&node, &unsealed).await;

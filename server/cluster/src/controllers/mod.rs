@@ -72,3 +72,11 @@ async fn on_own_thread(task: impl Future<Output = ()> + Send + 'static) {
         std::panic::resume_unwind(panic);
     }
 }
+
+/// Waits until the state includes this node. Before that, a node that is joining knows too little to report on the
+/// cluster.
+async fn wait_for_admission(unsealed: &UnsealedNode) {
+    while unsealed.state().node(unsealed.node).is_none() {
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+}

@@ -37,6 +37,7 @@ impl SurvivalMetric {
 
 /// Runs until the node is sealed or stopped.
 pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
+    unsealed.stop.run_until_cancelled(super::wait_for_admission(&unsealed)).await;
     while unsealed.stop.run_until_cancelled(update(&node, &unsealed)).await.is_some() {
         unsealed.stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await;
     }

@@ -113,10 +113,14 @@ impl ApprovalView {
             return "a request that cannot be decoded".to_owned();
         }
         // The JSON mapping writes a 64-bit ID as a string.
-        if let Some(node) = self.request.get("node").and_then(Value::as_str).and_then(|id| id.parse().ok()) {
-            return NodeName(node).to_string();
-        }
-        or_dash(&manifest::request_target(&self.request).unwrap_or_default())
+        let node = self.request.get("node").and_then(Value::as_str).and_then(|id| id.parse().ok());
+        // `ImportKey` nests the request that creates the key.
+        let request = self.request.get("key").filter(|key| key.get("keyId").is_some()).unwrap_or(&self.request);
+        let resource = node.map(|node| NodeName(node).to_string()).or_else(|| manifest::request_target(request));
+        let selectors = ["identityProvider", "issuer", "identifier", "id", "slot"].into_iter().filter_map(|field| {
+            request.get(field).filter(|value| !value.is_object()).map(|value| format!("{field} {value}"))
+        });
+        or_dash(&resource.into_iter().chain(selectors).collect::<Vec<_>>().join(", "))
     }
 
     fn progress(&self) -> String {
@@ -350,6 +354,18 @@ mod tests {
         request.extend([0xf8, 0x07, 1]);
         assert_eq!(request_to_json("KeyService.DestroyKey", &request), None);
         assert_eq!(request_to_json("KeyService.Explode", &[]), None);
+    }
+
+    #[test]
+    fn target_is_named_without_a_name_field() {
+        for (request, expected) in [
+            (json!({"key": {"parent": "namespaces/pay", "keyId": "cards"}}), "namespaces/pay/keys/cards"),
+            (json!({"parent": "namespaces/pay", "identifier": "7"}), r#"namespaces/pay, identifier "7""#),
+            (json!({"issuer": {"name": "certificateIssuers/corp"}}), "certificateIssuers/corp"),
+            (json!({"slot": 2}), "slot 2"),
+        ] {
+            assert_eq!(ApprovalView { request, ..to_summary(Approval::default()) }.target(), expected);
+        }
     }
 
     #[test]

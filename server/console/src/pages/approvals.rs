@@ -168,7 +168,9 @@ fn table(approvals: &[Approval]) -> Part {
     let rows = approvals.iter().map(|approval| {
         let id = short_name(&approval.name);
         let request = single_request(approval).unwrap_or_default();
-        let target = manifest::request_target(&request);
+        // `ImportKey` nests the request that creates the key.
+        let creation = request.get("key").filter(|key| key.get("keyId").is_some());
+        let target = manifest::request_target(creation.unwrap_or(&request));
         [
             Cell::text(format!("Request {id}")).link(format!("{}/{id}", APPROVALS.path)),
             target.map_or_else(|| action(approval), |target| action(approval).note(target)),

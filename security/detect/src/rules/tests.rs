@@ -304,11 +304,19 @@ fn privilege_escalation_needs_an_own_grant_before_the_use() {
     };
     let step = json!({"grantee": ADMIN, "role": "key-user", "approval": "approvals/4", "requested_by": ADMIN});
     let step = record(0, "operators/ci", "OperatorService.GrantRole", "", "", step);
+    let [approved, promotion] = [
+        json!({"grantee": ADMIN, "role": "key-user", "approved_by": "bob"}),
+        json!({"grantee": ADMIN, "role": "admin"}),
+    ]
+    .map(|details| record(0, ADMIN, "OperatorService.GrantRole", "", "", details));
     let apply = record(0, ADMIN, "PolicyService.ApplyPolicies", "", "", json!({}));
     let decrypt =
         |second, policy: &str| record(second, ADMIN, "CryptoService.Decrypt", &key(0), "", json!({"policy": policy}));
     for (events, expected) in [
         ([grant(0, ADMIN), decrypt(1, "roles/key-user")], Some(Severity::High)),
+        ([approved, decrypt(1, "roles/key-user")], Some(Severity::Low)),
+        ([grant(0, ADMIN), decrypt(1, "roles/admin")], Some(Severity::Low)),
+        ([promotion, decrypt(1, "roles/admin")], Some(Severity::High)),
         // A deployer has executed the admin's plan.
         ([step, decrypt(1, "roles/key-user")], Some(Severity::High)),
         // The node's log can be read before the cluster's.

@@ -20,6 +20,7 @@ use types::{Reason, SpkiHash};
 use crate::federation::start_web_server_at;
 use crate::http_api::Http;
 use crate::registration_entries::{enroll_agent, entry};
+use crate::support::json_client::TRANSIENT_REASONS;
 use crate::support::provider::{CLIENT_ID, TestProvider};
 use crate::support::{Cluster, WAIT_TIMEOUT, now, wait_until};
 use crate::svid_revocation::host_certificate;
@@ -54,11 +55,12 @@ impl Api {
     }
 
     async fn try_set_provider(&self, provider: access::IdentityProvider) -> Result<access::IdentityProvider, Reason> {
-        reply(
-            self.0
-                .unary(access::SetIdentityProviderRequest { identity_provider: Some(provider), ..Default::default() })
-                .await,
-        )
+        let (identity_provider, request_id) = (Some(provider), chancery_client::api::request_id());
+        let request = access::SetIdentityProviderRequest { identity_provider, request_id, ..Default::default() };
+        let send = async || reply(self.0.unary(request.clone()).await);
+        let is_transient = |reason| TRANSIENT_REASONS.contains(&reason);
+        wait_until("a final response", async || !send().await.is_err_and(is_transient)).await;
+        send().await
     }
 
     async fn identity_providers(&self) -> access::ListIdentityProvidersResponse {

@@ -24,7 +24,7 @@ use types::{Action, Cause, Reason, Refusal, SpkiHash};
 use super::{Cluster, WAIT_TIMEOUT, now};
 
 /// The reasons for which a healthy cluster can refuse a call on a busy machine.
-const TRANSIENT_REASONS: [Reason; 5] = [
+pub(crate) const TRANSIENT_REASONS: [Reason; 5] = [
     Reason::NodeNotReady,
     Reason::NoAuthority,
     Reason::NoQuorum,

@@ -263,19 +263,23 @@ class Chart(Installation):
     def test_12_backups_go_to_a_volume(self):
         release = self.release
         backups = self.kubernetes.create_shared_claim("chancery", "backups", 10001)
+        # An empty volume would count as one that is not mounted.
+        copied = backups / "copied.chybackup"
+        release.cli("backup", "create", "--out", copied)
+        os.chown(copied, 10001, 10001)
         release.write_values(blocks("Use a volume instead of S3", "yaml")[0])
         release.shell(blocks("Upgrade")[0])
         release.wait_until_ready()
-        release.cli("key", "disable", "load")
+        release.cli("key", "create", "on-volume")
         wait_for("a segment of the log", lambda: any(backups.glob("log/*/*.chylog")))
-        backup = wait_for("a backup", lambda: max(backups.glob("*.chybackup"), default=None))
+        backup = wait_for("a backup", lambda: max(set(backups.glob("*.chybackup")) - {copied}, default=None))
         self.assertIn("verified", release.cli("backup", "verify", backup, "--backup-key", "backup.key"))
 
     def test_13_nodes_and_agents_get_their_sites(self):
         release = self.release
         for node in NODES:
             self.kubernetes.kubectl("label", "--overwrite", "node", node, f"topology.kubernetes.io/zone=zone-{node}")
-        release.write_values(blocks("Span sites", "yaml")[0])
+        release.write_values(blocks("Use a volume instead of S3", "yaml")[0] + blocks("Span sites", "yaml")[0])
         release.shell(blocks("Upgrade")[0])
         release.kubectl("rollout", "status", "daemonset/chancery-agent")
         expected = {pod["metadata"]["name"]: f"zone-{node}" for node, pod in release.pods("node").items()}

@@ -11,7 +11,7 @@ const OVERLOAD_QUEUE_DEPTH: usize = 512;
 const TURN_INTERVAL: Duration = Duration::from_millis(5);
 /// How long an unused turn stays available. Tasks wake up late under load, and that must not lower the rate.
 const CATCH_UP_MAX: Duration = Duration::from_millis(500);
-/// In a longer queue, clients would give up as their turn comes.
+/// The longest wait for a turn. Clients that waited longer would time out before they were served.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Admits 200 new clients a second while many tasks are waiting for a thread, and any number otherwise. Without a

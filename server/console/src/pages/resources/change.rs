@@ -128,7 +128,7 @@ fn form(target: &Target<'_>, submit: &str, command: &str, failure: Option<&Failu
     form.cancel(&target.href("view"))
 }
 
-/// Shows a form that sends the same request again. Once an edit is committed, the settings no longer yield its request.
+/// Shows a form that sends the same request again. After the commit, the edit form would find nothing to change.
 fn offer_retry(target: &Target<'_>, page: Page, step: &Step, failure: &Failure) -> Response {
     let form = form(target, "Save changes", "", Some(failure)).hidden("sent", &hex::encode(&step.request));
     page.change(Vec::new(), form, Some(failure)).render(target.context)

@@ -1,10 +1,12 @@
 """Runs the checks that are too slow for CI, one after another, and ends with a table. `make nightly` calls this.
 
 Each result is saved in target/nightly, beside the step's log. Running it again resumes: steps that passed on the same
-sources are not repeated. A new run starts when the sources change, or after every step has passed.
+sources are not repeated. A new run starts when the sources change, or after every step has passed. Several
+processes that select different steps can share one run.
 """
 
 import argparse
+import fcntl
 import fnmatch
 import hashlib
 import json
@@ -60,18 +62,30 @@ class Run:
     """For each step that has ended, its `result` and its `seconds`."""
 
     @classmethod
+    def load(cls, directory):
+        """Returns the saved run, or None."""
+        path = directory / "results.json"
+        return cls(**json.loads(path.read_text())) if path.exists() else None
+
+    @classmethod
     def resume(cls, directory, sources, names):
         """Returns the saved run if it tests the same sources and one of `names` has yet to pass, or else a new run."""
-        path = directory / "results.json"
-        saved = cls(**json.loads(path.read_text())) if path.exists() else None
+        saved = cls.load(directory)
         if saved and saved.sources == sources and not saved.has_passed(names):
             return saved
         return cls(sources)
 
-    def save(self, directory):
-        temporary = directory / "results.json.new"
-        temporary.write_text(json.dumps(asdict(self), indent=2) + "\n")
-        temporary.replace(directory / "results.json")
+    def save(self, directory, new_results=()):
+        """Saves the run with `new_results`, and keeps the results that other processes have saved for it."""
+        with (directory / "results.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            saved = self.load(directory)
+            if saved and (saved.sources, saved.seed) == (self.sources, self.seed):
+                self.results = saved.results
+            self.results.update(new_results)
+            temporary = directory / "results.json.new"
+            temporary.write_text(json.dumps(asdict(self), indent=2) + "\n")
+            temporary.replace(directory / "results.json")
 
     def result(self, name):
         return self.results.get(name, {}).get("result", NOT_RUN)
@@ -100,8 +114,7 @@ def run_steps(run, steps, directory, timeout=STEP_TIMEOUT_SECONDS):
         print(f"{time.strftime('%H:%M:%S')} {name}: {command}", flush=True)
         started = time.monotonic()
         result = run_command(command, log, timeout)
-        run.results[name] = {"result": result, "seconds": round(time.monotonic() - started)}
-        run.save(directory)
+        run.save(directory, {name: {"result": result, "seconds": round(time.monotonic() - started)}})
         if result != PASSED:
             tail = log.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]
             print(*(f"    {line}" for line in tail), f"{name} {result}: see {log}", sep="\n", flush=True)

@@ -41,6 +41,14 @@ class Nightly(unittest.TestCase):
         self.assertTrue(run.has_passed(self.steps))
         self.assertEqual((run.seed, self.runs_of_second_step()), (seed, 1))
 
+    def test_processes_with_different_steps_share_a_run(self):
+        Run("commit").save(self.directory)
+        runs = {name: Run.resume(self.directory, "commit", self.steps) for name in self.steps}
+        with contextlib.redirect_stdout(io.StringIO()):
+            for name, run in runs.items():
+                run_steps(run, {name: "true"}, self.directory)
+        self.assertTrue(Run.resume(self.directory, "commit", ["third"]).has_passed(self.steps))
+
     def test_changed_sources_start_a_new_run(self):
         self.run_all()
         self.run_all(sources="another commit")

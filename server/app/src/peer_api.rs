@@ -300,11 +300,12 @@ impl MemberService for PeerService {
 
     async fn forward_stream(&self, request: Request<wire::ForwardRequest>) -> RpcResult<Self::ForwardStreamStream> {
         self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
-        let request = request.into_inner();
+        let (metadata, _, request) = request.into_parts();
         let unknown = || status(&Refusal::new(Reason::Unimplemented, "this node does not support the relayed call"));
         let operation = crate::features::find(&request.action).ok_or_else(unknown)?;
         let credentials = Credentials::from_forwarded(&request);
-        let responses = operation.call_forwarded_stream(&self.node, credentials, &request.request).await;
+        let responses =
+            operation.call_forwarded_stream(&self.node, credentials, metadata.as_ref(), &request.request).await;
         let to_wire = |result: Result<Vec<u8>, Refusal>| {
             result.map(|response| wire::ForwardResponse { response, index: 0 }).map_err(|refusal| status(&refusal))
         };

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use chancery_client::Client;
+use chancery_client::{Client, IndexToken};
 use proto::audit::v1 as wire;
 use proto::cluster::v1 as cluster;
 use proto::compliance::v1 as compliance;
@@ -76,6 +76,9 @@ async fn learner_without_copies_relays_and_copies_move_at_a_promotion() {
     get_key(&voter, KEY).await;
     while next_message(&mut tail).await.record.is_none_or(|record| record.log != "node-1") {}
     drop(tail);
+    let other_generation = learner.with_min_index(IndexToken(u64::MAX));
+    let relayed = other_generation.audit().tail(wire::TailRequest::default()).await;
+    assert_eq!(reason(relayed), Err(Some(Reason::PreconditionFailed)), "the token should be relayed");
     assert!(has_only_its_own(&nodes, 3));
 
     // The promoted node takes the place of node 3, which keeps its copies for as long as a holder is down.

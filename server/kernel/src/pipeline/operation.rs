@@ -159,10 +159,11 @@ impl Operation {
         &self,
         node: &Arc<Node>,
         credentials: Credentials,
+        headers: &http::HeaderMap,
         request: &[u8],
     ) -> Result<MessageStream<Vec<u8>>, Refusal> {
         let unsupported = || Refusal::new(Reason::Unimplemented, "this call cannot be relayed as a stream");
-        let (read_options, wait) = (Ok(Default::default()), Default::default());
+        let (read_options, wait) = (ReadOptions::from_headers(headers), Default::default());
         let context = RequestContext { credentials, read_options, trace_parent: None, wait };
         Ok(self.relayed_stream.ok_or_else(unsupported)?(node, context, request)?.await?.message)
     }
@@ -290,7 +291,7 @@ where
         Box::pin(async move {
             let bytes = StreamRequest::read_first(requests).await.first?;
             let request: Q = decode(&bytes)?;
-            match relay::relay_stream(node, &context.credentials, Q::ACTION, Q::candidate_nodes, &bytes).await {
+            match relay::relay_stream(node, &context, Q::ACTION, Q::candidate_nodes, &bytes).await {
                 Some(relayed) => relayed.map(Response::new),
                 None => query::serve_streaming(node, context, AnyQuery::new(request, encode_all)).await,
             }

@@ -131,19 +131,23 @@ pub async fn serve(
 /// Relays an encoded query with a stream of responses. Returns `None` if this node must execute it.
 pub(super) async fn relay_stream(
     node: &Arc<Node>,
-    credentials: &Credentials,
+    context: &RequestContext,
     action: Action,
     candidate_nodes: fn(&UnsealedNode) -> Vec<NodeId>,
     request: &[u8],
 ) -> Option<Result<MessageStream<Vec<u8>>, Refusal>> {
     let unsealed = &node.accept_request(action).ok()?;
     let candidates = Some(candidate_nodes(unsealed)).filter(|candidates| !candidates.is_empty())?;
-    let scope = AuditScope::new(node, action);
+    let min_index = context.read_options.as_ref().ok()?.min_index;
+    let (credentials, scope) = (&context.credentials, AuditScope::new(node, action));
     credentials.catch_up_with_bearer(node, unsealed).await;
     authenticate(&unsealed.state(), credentials).ok()?;
     let attempts = candidates.into_iter().map(|peer| async move {
         let mut client = unsealed.peer_stream_client(peer).map_err(Some)?;
         let mut request = Request::new(credentials.forward(action, request.to_vec()));
+        if let Some(token) = min_index {
+            request.metadata_mut().insert(INDEX_HEADER, token.into());
+        }
         let _span = trace::forward(request.metadata_mut());
         let response = tokio::time::timeout(SLOW_RELAY_TIMEOUT, client.forward_stream(request)).await;
         response.map_err(|_| None)?.map_err(|error| refusal(&error))

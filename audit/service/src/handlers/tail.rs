@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::audit::{Detail, Gap, GapCause, LogName, Record, Tenant};
+use ::audit::{Detail, DetailValue, Gap, GapCause, LogName, Record, Tenant};
 use audit_store::ReadError;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -21,7 +21,7 @@ use proto::rpc::ServerStreaming;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use types::{ClusterId, Generation, NodeId, Reason, Refusal, Time, limits};
+use types::{Action, ClusterId, Generation, NodeId, Reason, Refusal, Time, limits};
 
 use super::search::{Filter, parse_target, search};
 use crate::{AuditFeature, wire as audit};
@@ -223,10 +223,12 @@ impl Tail {
             }
         }
         self.reauthorize()?;
-        // The search has seen only the local copies, so it may have missed the newest records.
         for gap in audit_logs::gaps(&self.unsealed, &self.unsealed.state()) {
             let is_read = |end: &u64| gap.start < *end && *end <= gap.end;
-            if gap.cause == GapCause::Missing && ends.get(&gap.log).is_some_and(is_read) {
+            // The search has seen only the local copies, so it may have missed the newest records.
+            let hides_newest = gap.cause == GapCause::Missing && ends.get(&gap.log).is_some_and(is_read);
+            let follows_found_record = self.cursor.next(gap.log) < gap.start;
+            if hides_newest || follows_found_record {
                 self.send_gap(&gap).await?;
             }
         }
@@ -280,6 +282,9 @@ impl Tail {
         }
         records.sort_by_key(|(latest, _)| *latest);
         for (_, record) in records {
+            if let Some(gap) = unsynced_gap(&record) {
+                self.send_gap(&gap).await?;
+            }
             self.cursor.next.insert(record.log, record.index.saturating_add(1));
             self.has_unsent_progress = true;
             if self.filter.query.matches(&record) {
@@ -330,6 +335,18 @@ impl Tail {
         let message = wire::TailResponse { cursor: self.cursor.encode(), ..message };
         self.sender.send(Ok(message)).await.map_err(|_| interrupted())
     }
+}
+
+/// Returns the `unsynced` gap that a record of the cluster log reports. Such a gap is empty, so a position in its own
+/// log cannot show whether it was sent.
+fn unsynced_gap(record: &Record) -> Option<Gap> {
+    if record.event.action != Action::ReportUnsynced {
+        return None;
+    }
+    let detail = &record.event.detail;
+    let DetailValue::Text(log) = detail.get("log")? else { return None };
+    let DetailValue::Count(index) = detail.get("missing_before")? else { return None };
+    Some(Gap { log: LogName::parse(log.as_str())?, start: *index, end: *index, cause: GapCause::Unsynced })
 }
 
 fn is_in_gap(position: u64, gap: &Gap) -> bool {

@@ -97,6 +97,15 @@ async fn one_node_searches_and_resumes_all_logs() {
     let gaps = node(survivor).audit().search(search).await.expect("searches").gaps;
     let unsynced: Vec<_> = gaps.into_iter().filter(|gap| gap.cause == "unsynced").map(|gap| gap.log).collect();
     assert_eq!(unsynced, [format!("node-{}", stopped + 1)]);
+    // A filtered tail reports the gap once, whether it resumes or starts with the newest records.
+    for (cursor, limit) in [(oldest.cursor.clone(), 0), (String::new(), 100)] {
+        let request = TailRequest { action: "GetKey".into(), cursor, limit, ..Default::default() };
+        wait_until("a tail to report the gap", || async {
+            let gaps = read_tail(node(survivor), request.clone()).await.into_iter().filter_map(|message| message.gap);
+            gaps.filter(|gap| gap.cause == "unsynced").map(|gap| gap.log).collect::<Vec<_>>() == unsynced
+        })
+        .await;
+    }
     cluster.stop_all().await;
 }
 

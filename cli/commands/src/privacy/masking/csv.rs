@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use cli_common::output::printable;
 
-use super::reader::Cell;
+use super::reader::{BYTE_ORDER_MARK, Cell};
 use super::rules::Rules;
 
 /// Parses the rows of one CSV file, starting with its header.
@@ -60,9 +60,10 @@ impl<'a> CsvParser<'a> {
     }
 
     /// Returns whether a row has the header's names in any order. If it starts a concatenated file whose columns are in
-    /// another order, that file's values would pass in clear.
+    /// another order, that file's values would pass in clear. Each file may start with a byte order mark.
     fn is_header(&self, row: &[u8], fields: &[Range<usize>]) -> bool {
-        let values = || fields.iter().map(|span| unquote(row, span));
+        let without_mark = |value: Vec<u8>| value.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&value).to_vec();
+        let values = || fields.iter().map(|span| without_mark(unquote(row, span)));
         self.names.len() > 1
             && values().all(|value| self.names.contains(&value))
             && values().collect::<BTreeSet<_>>() == self.names

@@ -15,7 +15,7 @@ use super::rules::Rules;
 pub(super) const ROW_BYTES_MAX: usize = 1_024 * 1_024;
 /// A chunk of rows ends once it has this many bytes.
 const CHUNK_BYTES: usize = 512 * 1_024;
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The format of a data set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

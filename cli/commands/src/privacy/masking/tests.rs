@@ -73,6 +73,7 @@ fn bad_input_is_located_but_not_quoted() {
         (CSV, CARD, b"1,4111\n", "row 1: the column `card` is not in the header"),
         (CSV, CARD, b"card,card\n1,4111\n", "more than once"),
         (CSV, CARD, b"id,card\ncard,card\ncard,id\n4111,2\n", "row 3: it repeats the header"),
+        (CSV, CARD, b"\xef\xbb\xbfid,card\n\xef\xbb\xbfcard,id\n4111,2\n", "row 2: it repeats the header"),
         (CSV, STRICT, b"id,card,pan\n1,2,4111\n", "`pan` is not in the rules"),
         (CSV, CARD, b"card,b\r4111,2\r", "row 1: field 2 has an unquoted line break"),
         (CSV, CARD, b"a,card\n1,2,4111\n", "row 2: the header has 2 fields, but this row has 3"),

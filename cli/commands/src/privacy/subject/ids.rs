@@ -30,7 +30,9 @@ impl IdArgs {
                 let path = Some(path.as_path()).filter(|_| !self.reads_stdin());
                 let text = path.map_or_else(|| std::io::read_to_string(std::io::stdin()), std::fs::read_to_string);
                 let text = text.map_err(|error| read_failure(path, &error))?;
-                text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
+                // A byte order mark would make the ID that of another subject, which an erasure would miss.
+                let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}'));
+                lines.filter(|line| !line.is_empty()).map(str::to_owned).collect()
             }
         };
         let mut seen = std::collections::BTreeSet::new();
@@ -75,7 +77,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("create temp file");
         let args = IdArgs { subject_ids: Vec::new(), ids_file: Some(file.path().to_owned()) };
         assert_eq!(args.read().expect_err("the file is empty").exit(), Exit::Invalid);
-        std::fs::write(file.path(), "b\r\n\nAnn Lee\nb\n").expect("writes");
+        std::fs::write(file.path(), "\u{feff}b\r\n\nAnn Lee\nb\n").expect("writes");
         assert_eq!(args.read().expect("reads"), ["b", "Ann Lee"]);
         assert_eq!(args.read_one().expect_err("there are two").exit(), Exit::Usage);
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use chancery_client::envelope::{HEADER_BYTES, Header};
-use chancery_client::{Client, Config, Error};
+use chancery_client::{Address, Client, Config, Error};
 use proto::kms::v1::{DecryptRequest, EncryptRequest};
 use tokio::sync::Mutex;
 use types::Time;
@@ -79,8 +79,8 @@ impl RemoteKey {
                 config.endpoints.push(node.api_address.clone());
             }
         }
-        let is_unchanged = client.addresses().eq(&config.endpoints);
-        if !is_unchanged {
+        let current: Vec<Address> = client.addresses().cloned().collect();
+        if !has_same_addresses(&current, &config.endpoints) {
             let replacement = Box::pin(Client::connect(config)).await?;
             *self.client.lock().await = Some(replacement);
         }
@@ -97,8 +97,25 @@ impl RemoteKey {
     }
 }
 
+/// Compares two lists without regard to order, because a client moves the nodes of its own site to the front.
+fn has_same_addresses(current: &[Address], wanted: &[Address]) -> bool {
+    current.len() == wanted.len() && wanted.iter().all(|address| current.contains(address))
+}
+
 /// Returns the encryption context. It keeps callers of the socket from decrypting the data of other applications, and
 /// must never change, because stored ciphertexts are bound to it.
 fn context() -> BTreeMap<String, String> {
     [("purpose".to_owned(), "kubernetes-kms-v2".to_owned())].into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reordered_addresses_are_not_a_change() {
+        let list = |hosts: &str| hosts.split(' ').map(|host| Address::parse(host).expect("parses")).collect::<Vec<_>>();
+        let same = ["n2 n1", "n1", "n1 n3"].map(|wanted| has_same_addresses(&list("n1 n2"), &list(wanted)));
+        assert_eq!(same, [true, false, false]);
+    }
 }

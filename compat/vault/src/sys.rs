@@ -113,7 +113,7 @@ async fn list_in(call: &Call<'_>, prefix: &str) -> Result<Reply, Error> {
 async fn enable(call: &mut Call<'_>, namespace: &str, path: String) -> Result<Reply, Error> {
     let namespace = match namespace {
         "" => NamespaceName::default_namespace().to_string(),
-        name => kms::vault::native_name(name),
+        name => kms::vault::unique_name(name),
     };
     let mut mount = wire::Mount { namespace: format!("namespaces/{namespace}"), ..Default::default() };
     match call.fields.string("type")?.as_deref() {

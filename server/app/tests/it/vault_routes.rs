@@ -132,6 +132,10 @@ async fn mounts(api: &mut Api) {
     let listed = json!({"transit/": {"type": "transit"}, "pki/": {"type": "pki"}, "old/keys/": null});
     api.check("GET sys/mounts", NONE, listed).await;
 
+    // A Vault namespace does not get the keys of a namespace with a similar name.
+    let (_, refusal) = send(&api.admin, "PUT default_/sys/mounts/keys", json!({"type": "transit"})).await;
+    assert!(refusal.to_string().contains("default-"), "{refusal}");
+
     // A denial mentions other engines whether or not the mount exists.
     let (status, denial) = send(&api.no_role, "GET secret/data/app", NONE).await;
     assert!(status == 403 && text(&denial["errors"][0]).contains("`kv`"), "{denial}");

@@ -124,6 +124,10 @@ async fn enable(call: &mut Call<'_>, namespace: &str, path: String) -> Result<Re
         Some("pki") => {
             mount.set_type(wire::MountType::Pki);
             mount.certificate_issuer = format!("certificateIssuers/{}", kms::vault::native_name(&path));
+            // `pki_int` and `pki-int` have the same native name, but each needs its own CA.
+            if list(call).await?.iter().any(|other| other.certificate_issuer == mount.certificate_issuer) {
+                mount.certificate_issuer = format!("{}-{}", mount.certificate_issuer, kms::vault::short_hash(&path));
+            }
         }
         _ => return Err(Error::invalid("`type` must be `transit` or `pki`: keep Vault for other engines")),
     }

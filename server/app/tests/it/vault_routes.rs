@@ -374,6 +374,9 @@ async fn subordinate_cas(api: &mut Api) {
         api.check(&format!("PUT sys/mounts/pki-{path}"), json!({"type": "pki"}), NONE).await;
     }
     let root = api.check("PUT pki-top/root/generate/internal", new_ca("Top"), json!({})).await;
+    // A mount with a similar path does not share that CA.
+    api.check("PUT sys/mounts/pki_top", json!({"type": "pki"}), NONE).await;
+    assert_eq!(send(&api.admin, "GET pki_top/cert/ca", NONE).await.0, 400);
     let request = api.check("PUT pki-mesh/intermediate/generate/internal", new_ca("Mesh"), json!({})).await;
     let other_key = api.check("PUT pki-spare/intermediate/generate/internal", new_ca("Spare"), json!({})).await;
     api.check_error("PUT pki-top/root/sign-intermediate", request.clone(), 400, "exactly one CA profile").await;

@@ -160,8 +160,11 @@ impl<'a> Replay<'a> {
         let head = self.state.protection().head;
         // If the state's head is the newest object, no later segment names its hash.
         if let Some(head) = head.filter(|head| head.sequence == newest && !self.has_log)
-            && log.read(&[newest])?.iter().any(|(_, bytes)| crypto::hash::sha256(bytes) != head.segment.sha256)
+            && let Some(sha256) = log.read(&[newest])?.first().map(|(_, bytes)| crypto::hash::sha256(bytes))
+            && sha256 != head.segment.sha256
         {
+            // The marker must name what is stored. Otherwise, a repeated restore would take it as proof of the head.
+            self.previous_sha256 = sha256;
             self.reject(log.locate(newest), "it is not the segment that the cluster wrote".to_owned());
         }
         self.has_log |= head.is_some();

@@ -25,6 +25,7 @@ use super::destination::Destination;
 use super::log_store::LogStore;
 use super::manifest::BackupOrigin;
 use super::probe::Probe;
+use super::replay::{Replay, ReplayOptions, ReplayReport};
 use super::segment::{self, EntryRange, Header, Segment, SegmentError};
 use super::write::{BackupContent, write};
 use super::{BackupError, END_MAGIC, MAGIC, Manifest, RootKey, inspect, probe, store, verify};
@@ -678,4 +679,28 @@ async fn restore_rejects_invalid_settings_before_reading() {
     assert_rejected(|options| options.passphrase = Some(crypto::SecretBytes::from_vec(b"short".to_vec())));
     assert_rejected(|options| (options.config.seal, options.shares) = (Some(SealKind::File), Some((5, 3))));
     assert_rejected(|options| (options.config.peer.advertise, options.shares) = (None, None));
+}
+
+#[test]
+fn damaged_last_segment_also_quarantines_a_repeated_restore() {
+    let mut cluster = TestCluster::new();
+    let (node, cut_id) = (Principal::Node(NodeId(1)), [7; 16]);
+    cluster.apply(node.clone(), ProtectionCommand::Cut { sequence: 1, id: cut_id }.into());
+    let stored = Some(state::StoredSegment { cut_id, sha256: crypto::hash::sha256(b"intact"), keys_sha256: [0; 32] });
+    let protected = types::Revision(cluster.state.index());
+    cluster.apply(node, ProtectionCommand::Advance { stored, protected }.into());
+
+    for (segment, expected) in [("intact", None), ("damaged", Some(super::QuarantineReason::LogIncomplete))] {
+        let dir = crate::tests::temporary();
+        let log = LogStore::open(&Destination::at(dir.path()).expect("opens"), CLUSTER);
+        assert!(log.create(1, segment.into()).expect("writes"));
+        for attempt in 1..=3_u8 {
+            let report = ReplayReport { backup: Some(dir.path().to_owned()), ..ReplayReport::default() };
+            let options = ReplayOptions { identities: &[], pinned: &[], until: None };
+            let mut replay =
+                Replay::new(cluster.state.clone(), cluster.keyring.roots(), report, options).expect("starts");
+            replay.claim_generation(Some(&log), Generation::NONE).expect("writes a marker");
+            assert_eq!(replay.report().quarantine, expected, "{segment}, attempt {attempt}");
+        }
+    }
 }

@@ -129,7 +129,7 @@ const fn new_shares_hint(reason: Option<Reason>, are_reused: bool) -> &'static s
 }
 
 /// Generates Shamir shares in `dir` and returns the seal's public parameters. Reuses the shares already in `dir` if
-/// their request is waiting for approval. A dry run writes nothing.
+/// their request is unfinished. A dry run writes nothing.
 pub(crate) fn generate_shares(
     dir: &Path,
     cluster: ClusterId,

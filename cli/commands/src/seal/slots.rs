@@ -14,6 +14,7 @@ use cli_common::input::{passphrase, values};
 use cli_common::output::{Format, note};
 use cli_common::{Context, Exit, Failure};
 use prost::Message as _;
+use transport::private_file;
 use types::NodeId;
 use types::limits::SEAL_SHARES_MAX;
 
@@ -100,7 +101,11 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
             let cluster = client.trust_document().statement().cluster_id;
             let dir = args.seal_shares_dir.unwrap_or_default();
             let (public, file) = generate_shares(&dir, cluster, threshold, shares, context.dry_run())?;
-            pending = Some((file, public.encode_to_vec()));
+            if !context.dry_run() {
+                // Save the request before any node has it, so that a failed or interrupted command can be repeated.
+                private_file::write(&file.0, &public.encode_to_vec())?;
+                pending = Some(file);
+            }
             if context.format() == Format::Table && !context.dry_run() {
                 note(&format!(
                     "shares → {}: once the seal is added, give each to a different person and delete the directory",
@@ -116,8 +121,12 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
         addresses.push(address.to_string());
         results.push(node.seal().add(request.clone()).await);
     }
-    if let Some((file, public)) = pending.filter(|_| !context.dry_run()) {
-        file.update(&public, &results)?;
+    if let Some(file) = pending {
+        if results.iter().all(Result::is_ok) {
+            private_file::remove(&file.0)?;
+        } else if context.format() == Format::Table {
+            note("keep the shares in place: repeating the command adds the same seal to the nodes that lack it");
+        }
     }
     print_results(
         context,

@@ -439,3 +439,17 @@ async fn entry_errors_suggest_commands_that_work() {
         ));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_seal_add_resumes_with_the_same_shares() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let root = Shell(&cluster, &cluster.root);
+    for slot in 2..=types::limits::SEAL_SLOTS_MAX {
+        root.ok(&format!("seal add --type shamir --seal-shares-dir @slot-{slot}"));
+    }
+    let add = "seal add --type shamir --seal-shares-dir @shares";
+    root.fails(add, "failed on 1 of 1 nodes");
+    root.ok(&format!("seal delete 2 --addr {}", cluster.nodes[0].api_address()));
+    root.ok(add);
+    root.fails(add, "is not empty");
+}

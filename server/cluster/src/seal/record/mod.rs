@@ -223,6 +223,14 @@ impl SealRecord {
             return Ok(slot);
         }
         self.check_unstaged()?;
+        // A command that failed on another node is repeated with the same shares, but with a new request ID.
+        let has_same_shares = |slot: &&Slot| match (&slot.parameters, &parameters) {
+            (SealParameters::Shamir { quorum: stored }, SealParameters::Shamir { quorum }) => stored == quorum,
+            _ => false,
+        };
+        if let Some(slot) = self.slots.iter().find(has_same_shares) {
+            return Ok(slot.id);
+        }
         if matches!(parameters, SealParameters::AwsKms(_)) && self.quorum().is_none() {
             return Err(SealError::NoRecoveryShares);
         }

@@ -200,3 +200,13 @@ fn missing_key_file_does_not_hide_later_seals() {
     let result = fixture.record.unseal(context, SealCredential::Nothing).map(drop);
     assert!(matches!(result, Err(SealError::HsmNotConfigured)), "the pkcs11 seal was not tried: {result:?}");
 }
+
+#[test]
+fn same_shares_are_added_only_once() {
+    let (mut fixture, _key) = fixture();
+    let (quorum, _) = generate_shamir_seal();
+    for request in [[1; 16], [2; 16]] {
+        let parameters = SealParameters::Shamir { quorum: quorum.clone() };
+        assert_eq!(fixture.record.add(parameters, &fixture.roots, Some(request)).expect("adds"), 2);
+    }
+}

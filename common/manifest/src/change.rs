@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::codec::Fields;
+use crate::codec::{Fields, text};
 use crate::error::escape;
 use crate::kind::{Id, Kind, Status};
 use crate::live::Resource;
@@ -126,8 +126,15 @@ impl Edit {
             let (old, new) = (lines(self.old.as_ref().map(|old| &old.fields)), lines(self.new.as_ref()));
             diff(&old.unwrap_or_default(), &new.unwrap_or_default())
         };
-        let is_cut_off = kind.name == "LoginRole" && self.new.is_none();
-        let warning = is_cut_off.then(|| "  # Its secret IDs, tokens and KMIP certificates stop working.".to_owned());
+        let rotates = |key: &Fields| key.contains_key("rotation_period") || key.contains_key("rotate_after");
+        let warning = match (kind.name, &self.new) {
+            ("LoginRole", None) => Some("  # Its secret IDs, tokens and KMIP certificates stop working.".to_owned()),
+            ("Key", Some(key)) if text(key, "derivation") == "convergent" && rotates(key) => Some(
+                "  # Once this convergent key rotates, lookups by ciphertext miss values until they are rewrapped."
+                    .to_owned(),
+            ),
+            _ => None,
+        };
         Change {
             step,
             operation: self.operation(),

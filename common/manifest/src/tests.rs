@@ -364,3 +364,17 @@ fn declared_messages_are_planned_with_their_source() {
     let summary: Vec<_> = changes.iter().map(|change| (change.operation, change.file.as_str())).collect();
     assert_eq!(summary, [(Operation::Update, "role a"), (Operation::Create, "role a")]);
 }
+
+#[test]
+fn diff_warns_about_a_rotating_convergent_key() {
+    for (fields, expected) in [
+        ("derivation: convergent, rotation_period: 90d", true),
+        ("derivation: convergent, rotate_after: {uses: 1000000}", true),
+        ("derivation: convergent", false),
+        ("rotation_period: 90d", false),
+    ] {
+        let document = format!("[{{kind: Key, name: cards, algorithm: vault-aes-256-gcm, {fields}}}]");
+        let diff = lines(&plan_for(&document, &Responses(json!({}))).expect("plans").changes);
+        assert_eq!(diff.contains("lookups by ciphertext"), expected, "{diff}");
+    }
+}

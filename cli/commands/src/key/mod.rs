@@ -424,6 +424,12 @@ async fn rotate(args: RotateArgs, context: &Context) -> Result<(), Failure> {
     let request =
         RotateKeyRequest { name: name.clone(), pre_active, validate_only: context.dry_run(), ..Default::default() };
     let key = keys.rotate(request).await?;
+    if key.derivation() == Derivation::Convergent {
+        note(
+            "warning: this key is convergent, so once a new version is primary, lookups by ciphertext miss every \
+             stored value until it is rewrapped",
+        );
+    }
     let (primary, short) = (key.primary_version, short_name(&key.name));
     let summary = if pre_active && context.dry_run() {
         format!("{short} would get a pre-active version; v{primary} remains primary")

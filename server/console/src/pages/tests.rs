@@ -704,3 +704,11 @@ async fn destruction_needs_the_name_and_is_retried_unchanged() {
         assert_eq!(retry.after(hidden), form.after(hidden));
     }
 }
+
+#[tokio::test]
+async fn rotating_a_convergent_key_gets_a_warning() {
+    let (admin, path) = (Browser::with_role("admin", "cluster"), "/console/keys/pay/cards/rotate");
+    assert!(!admin.get(path).await.html.contains("lookups by ciphertext"));
+    admin.reply(Action::GetKey, &Key { derivation: proto::kms::v1::Derivation::Convergent.into(), ..key("cards") });
+    assert!(admin.get(path).await.html.contains("lookups by ciphertext"));
+}

@@ -1,7 +1,9 @@
 //! The forms that create, rotate, disable and enable a key.
 
 use axum::response::Response;
-use proto::kms::v1::{Algorithm, CreateKeyRequest, DisableKeyRequest, EnableKeyRequest, Key, RotateKeyRequest};
+use proto::kms::v1::{
+    Algorithm, CreateKeyRequest, Derivation, DisableKeyRequest, EnableKeyRequest, GetKeyRequest, Key, RotateKeyRequest,
+};
 use types::Action;
 
 use super::{algorithm_name, requested_name};
@@ -73,13 +75,19 @@ pub(crate) async fn confirm(context: Context) -> Response {
             Err(error) => failure = Some(error),
         }
     }
+    let mut parts = vec![consequence];
+    if action == Action::RotateKey
+        && let Ok(key) = context.call(GetKeyRequest { name: name.clone() }).await
+        && key.derivation() == Derivation::Convergent
+    {
+        let text = "After a rotation, lookups by ciphertext miss every stored value until it is rewrapped.";
+        parts.push(Part::notice(Tone::Warning, "This key is convergent", text));
+    }
     let [change, key, namespace] = ["change", "key", "ns"].map(|name| context.param(name));
     let command = format!("chancery key {change} {key} --namespace {namespace}");
     let form = context.change_form(submit, &command, failure.as_ref()).cancel(&key_href(&name));
     let form = if action == Action::DisableKey { form.dangerous() } else { form };
-    Page::detail(KEYS, &format!("{submit} {key}?"), &name)
-        .change(vec![consequence], form, failure.as_ref())
-        .render(&context)
+    Page::detail(KEYS, &format!("{submit} {key}?"), &name).change(parts, form, failure.as_ref()).render(&context)
 }
 
 async fn create_key(context: &Context, namespace: &str) -> Result<Key, Failure> {

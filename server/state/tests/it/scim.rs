@@ -117,6 +117,16 @@ fn a_new_user_inherits_no_roles_with_a_name() {
 }
 
 #[test]
+fn a_new_user_inherits_no_roles_with_a_name_that_remains_an_external_id() {
+    let mut cluster = cluster_with_provider();
+    create(&mut cluster, "1", "alice", "alice").expect("created");
+    cluster.execute(RoleCommand::Grant(auditor("alice"))).expect("granted");
+    send(&mut cluster, 0, update("1", Some("alicia"), None)).expect("renamed");
+    assert_eq!(refusal_reason(create(&mut cluster, "2", "alice", "")), Some(Reason::AlreadyExists));
+    send(&mut cluster, 0, update("1", Some("alice"), None)).expect("the user can take the name back");
+}
+
+#[test]
 fn another_spelling_has_no_provisioned_groups_if_case_matters() {
     let (mut cluster, mut feed, namespaces) = (cluster_with_mapping(), Feed::default(), [default_ns()].into());
     feed.advance(&cluster.state, &namespaces);

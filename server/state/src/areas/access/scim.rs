@@ -193,7 +193,7 @@ fn put_user(
     check_name(ctx.state, provider, id, "userName", ScimAttribute::UserName, &new.user_name)?;
     let is_renamed = old.is_some_and(|old| !old.user_name.eq_ignore_ascii_case(&new.user_name));
     if old.is_none() || is_renamed {
-        check_new_user_name(ctx.state, provider, &new.user_name)?;
+        check_new_user_name(ctx.state, provider, id, &new.user_name)?;
     }
     let has_new_identifier = is_renamed || !base.external_id.eq_ignore_ascii_case(&new.external_id);
     let is_deactivation = old.is_some_and(|old| old.is_active && !new.is_active);
@@ -225,12 +225,15 @@ fn put_user(
 }
 
 /// Checks that a user can authenticate with a name, and would inherit nothing from its previous holder.
-fn check_new_user_name(state: &State, provider: &IdentityProviderName, name: &str) -> Result<(), Refusal> {
+fn check_new_user_name(state: &State, provider: &IdentityProviderName, id: &str, name: &str) -> Result<(), Refusal> {
     state.canonical_user_name(provider, name)?;
-    let withdrawn = Signals::key(provider, name).filter(|key| state.stored_signals(key).is_deactivated);
-    if withdrawn.is_some_and(|key| state.granted_users().contains(&key)) {
+    // A renamed user's old name is not deactivated while it is also that user's external ID.
+    let identifies_another = state.scim_ids(provider, ScimAttribute::UserExternalId, name).any(|other| other != id);
+    let used =
+        Signals::key(provider, name).filter(|key| identifies_another || state.stored_signals(key).is_deactivated);
+    if used.is_some_and(|key| state.granted_users().contains(&key)) {
         let message = format!(
-            "the userName `{name}` belonged to a deleted or renamed user, and role bindings or groups still name it: \
+            "the userName `{name}` has identified another user, and role bindings or groups still name it: \
              ask an admin to remove them"
         );
         return refuse(Reason::AlreadyExists, message);

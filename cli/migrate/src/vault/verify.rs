@@ -124,8 +124,9 @@ fn advice_after_finish(key: &SourceKey) -> Vec<&'static str> {
             !is_convergent && algorithm.supports(Purpose::EncryptDecrypt),
             "Rotate the encryption key with `chancery key rotate`. Then rewrap the stored ciphertexts through \
              `MOUNT/rewrap/KEY`, because Vault's copy decrypts them until you do. Last, raise \
-             `min_decryption_version`. If the rule `ransomware` is enforced, have another admin announce that step \
-             with `chancery security window create`, or it revokes your token.",
+             `min_decryption_version` with `chancery key update KEY --min-version N`. If the rule `ransomware` is \
+             enforced, have another admin announce that step with `chancery security window create`, \
+             or it revokes your token.",
         ),
         (
             algorithm.supports(Purpose::SignVerify),

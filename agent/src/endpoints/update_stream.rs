@@ -56,7 +56,7 @@ impl<C: ResponseBuilder> UpdateStream<C> {
         let first = tokio::time::timeout(CALL_TIMEOUT.to_std(), self.wait_for_next());
         first
             .await
-            .unwrap_or_else(|_| Err(retry_later("timed out waiting for the cluster to issue an SVID; try again")))
+            .unwrap_or_else(|_| Err(retry_later("timed out attesting the process or getting its SVID; try again")))
     }
 
     /// Counts a request on this stream against the caller's rate limit.

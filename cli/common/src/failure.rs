@@ -353,6 +353,10 @@ impl From<KeyFileError> for Failure {
 impl From<WorkloadError> for Failure {
     fn from(error: WorkloadError) -> Self {
         match error {
+            // The Workload API has only status codes, and `UNAVAILABLE` does not mean that the cluster lacks a quorum.
+            WorkloadError::Refused(chancery_client::Error::Refused { refusal, code: tonic::Code::Unavailable }) => {
+                Self::new(Exit::Unavailable, refusal.message).hint("check `chancery agent health` and the agent's log")
+            }
             WorkloadError::Refused(error) => {
                 let hint = "compare the selectors in `chancery entry list` with this process, whose program is \
                             `chancery`; check that the entry's state is not `quarantined`";
@@ -376,6 +380,14 @@ mod tests {
 
     fn refused(reason: Reason, message: &str) -> Failure {
         Error::Refused { refusal: Refusal::new(reason, message), code: tonic::Code::Unknown }.into()
+    }
+
+    #[test]
+    fn unavailable_agent_is_not_reported_as_a_lost_quorum() {
+        let status = tonic::Status::unavailable("the agent is stopping");
+        let failure = Failure::from(WorkloadError::Refused(Error::from_status(&status)));
+        assert_eq!((failure.exit, failure.reason), (Exit::Unavailable, None));
+        assert!(failure.hint.is_some_and(|hint| hint.contains("agent health")));
     }
 
     #[test]

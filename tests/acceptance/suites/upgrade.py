@@ -67,8 +67,7 @@ class Load:
 class RollingUpgrade(unittest.TestCase):
     def test_upgrade_from_each_release(self):
         programs = tools.baseline_programs()
-        if not programs:
-            self.skipTest("tests/baseline has no release, and CHANCERY_BASELINE_BIN is not set")
+        self.assertTrue(programs, "tests/baseline has no release")
         for old in programs:
             step(f"start from {old}")
             self.upgrade(old, tools.chancery(), gated_changes=[])

@@ -30,7 +30,7 @@ impl IdArgs {
                 let path = Some(path.as_path()).filter(|_| !self.reads_stdin());
                 let text = path.map_or_else(|| std::io::read_to_string(std::io::stdin()), std::fs::read_to_string);
                 let text = text.map_err(|error| read_failure(path, &error))?;
-                // A byte order mark would make the ID that of another subject, which an erasure would miss.
+                // Strip byte order marks. An ID with one names a different subject, so an erasure would miss its data.
                 let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}'));
                 lines.filter(|line| !line.is_empty()).map(str::to_owned).collect()
             }

@@ -1,5 +1,7 @@
 """Finds or installs third-party software. Everything installed goes under target/acceptance."""
 
+import atexit
+import fcntl
 import functools
 import importlib
 import os
@@ -66,11 +68,14 @@ def install(*command, **options):
 def install_once(name, create):
     """Returns a directory that `create(directory)` has filled. If that was interrupted, it starts again."""
     directory = TARGET / name
-    if not (directory / "installed").exists():
-        shutil.rmtree(directory, ignore_errors=True)
-        TARGET.mkdir(parents=True, exist_ok=True)
-        create(directory)
-        (directory / "installed").touch()
+    TARGET.mkdir(parents=True, exist_ok=True)
+    # Another suite may be installing the same tool.
+    with (TARGET / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (directory / "installed").exists():
+            shutil.rmtree(directory, ignore_errors=True)
+            create(directory)
+            (directory / "installed").touch()
     return directory
 
 
@@ -160,8 +165,8 @@ def _build_commit(commit, name="baseline", edits=()):
 @functools.cache
 def packages():
     """The directory with the output of `make dist` for the program under test."""
-    directory = TARGET / "packages"
-    shutil.rmtree(directory, ignore_errors=True)
+    directory = TARGET / f"packages-{os.getpid()}"
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
     build_packages(directory)
     return directory
 
@@ -466,6 +471,8 @@ def chromium():
     libraries = [*root.glob("lib/*-linux-gnu"), *root.glob("usr/lib/*-linux-gnu")]
     libraries += root.glob("usr/lib/*-linux-gnu/pulseaudio")
     fonts = f"<dir>/usr/share/fonts</dir><dir>{root}/usr/share/fonts</dir><cachedir>{root}/font-cache</cachedir>"
+    fonts += "<alias><family>sans-serif</family><prefer><family>DejaVu Sans</family></prefer></alias>"
+    fonts += "<alias><family>sans</family><prefer><family>DejaVu Sans</family></prefer></alias>"
     (root / "fonts.conf").write_text(f"<fontconfig>{fonts}</fontconfig>")
     env = {"LD_LIBRARY_PATH": ":".join(map(str, libraries)), "FONTCONFIG_FILE": root / "fonts.conf"}
     return root / "usr/lib/chromium/chromium", env
@@ -552,17 +559,15 @@ def _installed(pattern):
 
 def _unpack_debian(name, packages):
     """Unpacks Debian packages and their missing dependencies, which needs no privileges."""
-    root = TARGET / name
-    if root.exists():
-        return root
-    apt = require("apt-get")
-    # Each line is: 'address' file size hash.
-    missing = install(apt, "install", "--print-uris", "--no-install-recommends", "--yes", "-qq", *packages)
-    packages = set(packages) | {line.split()[1].split("_")[0] for line in missing.splitlines()}
-    TARGET.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=TARGET) as staging:
-        install(apt, "download", "-qq", *packages, cwd=staging)
-        for archive in Path(staging).glob("*.deb"):
-            install(require("dpkg-deb"), "--extract", archive, "root", cwd=staging)
-        Path(staging, "root").rename(root)
-    return root
+
+    def create(root):
+        apt = require("apt-get")
+        # Each line is: 'address' file size hash.
+        missing = install(apt, "install", "--print-uris", "--no-install-recommends", "--yes", "-qq", *packages)
+        needed = set(packages) | {line.split()[1].split("_")[0] for line in missing.splitlines()}
+        with tempfile.TemporaryDirectory(dir=TARGET) as staging:
+            install(apt, "download", "-qq", *needed, cwd=staging)
+            for archive in Path(staging).glob("*.deb"):
+                install(require("dpkg-deb"), "--extract", archive, root)
+
+    return install_once(name, create)

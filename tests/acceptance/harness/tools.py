@@ -471,8 +471,8 @@ def chromium():
     libraries = [*root.glob("lib/*-linux-gnu"), *root.glob("usr/lib/*-linux-gnu")]
     libraries += root.glob("usr/lib/*-linux-gnu/pulseaudio")
     fonts = f"<dir>/usr/share/fonts</dir><dir>{root}/usr/share/fonts</dir><cachedir>{root}/font-cache</cachedir>"
-    fonts += "<alias><family>sans-serif</family><prefer><family>DejaVu Sans</family></prefer></alias>"
-    fonts += "<alias><family>sans</family><prefer><family>DejaVu Sans</family></prefer></alias>"
+    # Without a default family, `system-ui` gets an arbitrary font.
+    fonts += '<match><edit name="family" mode="append_last"><string>DejaVu Sans</string></edit></match>'
     (root / "fonts.conf").write_text(f"<fontconfig>{fonts}</fontconfig>")
     env = {"LD_LIBRARY_PATH": ":".join(map(str, libraries)), "FONTCONFIG_FILE": root / "fonts.conf"}
     return root / "usr/lib/chromium/chromium", env

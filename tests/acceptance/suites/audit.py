@@ -397,7 +397,8 @@ class Loss(AuditTest):
             compressed()[0].rename(cluster.directory / "moved")
             victim.restart()
             wait_for("the file to be fetched again", compressed)
-            self.assertEqual(audit.find(cluster, marker, victim)["index"], index)
+            # The node searches the file only after it has synced and indexed it.
+            self.assertEqual(wait_for("the record", lambda: audit.find(cluster, marker, victim))["index"], index)
             self.assertEqual(wait_for("the logs to verify", lambda: verified(cluster))["gaps"], [])
 
 

@@ -153,7 +153,7 @@ fn setting(field: &FieldDescriptor, value: Option<&Value>) -> Setting {
         Type::Enum(_) if field.is_list() => format!(" One on each line, from `{}`.", values.join("`, `")),
         _ if field.is_list() => " One on each line.".to_owned(),
         _ if field.is_map() => " One `name: value` on each line.".to_owned(),
-        Type::Message(message) if message.full_name() == DURATION => " Write it like `90d` or `1h30m`.".to_owned(),
+        Type::Message(message) if message.full_name() == DURATION => " Use d, h, m or s, as in `1h30m`.".to_owned(),
         Type::Message(message) if message.full_name() == TIMESTAMP => " Write it like `2030-01-31T00:00:00Z`.".into(),
         Type::Message(message) => {
             let names: Vec<String> = message.fields().map(|field| field.name().to_owned()).collect();

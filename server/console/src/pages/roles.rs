@@ -68,7 +68,7 @@ pub(crate) async fn grant(context: Context) -> Response {
     let mut form = context
         .change_form("Grant role", command, failure.as_ref())
         .field(context.field("principal", "Principal").argument().hint(principals))
-        .field(role.argument().hint("An application that encrypts or signs needs key-user."));
+        .field(role.argument().hint("key-user encrypts, decrypts and signs. key-encrypter only encrypts."));
     let mut consequences = Vec::new();
     if is_cluster_wide {
         form = form.hidden("scope", "cluster");

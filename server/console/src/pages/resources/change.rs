@@ -233,9 +233,17 @@ fn consequences(action: Action) -> Vec<String> {
         Action::RevokeRole => "The principal loses this access at once, unless another role or a policy gives it",
         Action::RevokeAccessTokens => "No node accepts the token anymore. If it is your session's, you are logged out",
         Action::RevokeOperator => {
-            "The operator's key stops working, and cannot be enrolled again. What the operator created keeps working. \
-             The command below also revokes the operator for good, and then lists what still gives access. You can \
-             run it after revoking here"
+            "The operator's key stops working, and cannot be enrolled again. Its roles and memberships are removed. \
+             Access that it gave to others remains. The command below revokes the operator in the same way, and then \
+             lists that access. You can run it after revoking here"
+        }
+        Action::DeleteAttestor => {
+            "No more agents can enroll through it. It is removed from every group, so the agents that it admitted lose \
+             the roles that they had through it"
+        }
+        Action::DeleteAgent => {
+            "The agent loses its roles and memberships, but can enroll again. The SVIDs on its host stay valid until \
+             they expire. If the host is compromised, ban the agent instead"
         }
         Action::DeleteHold => {
             "The subjects that it covers can then be erased for good, unless another hold covers them. If it is the \
@@ -268,7 +276,7 @@ fn owner_notice(item: &Item) -> Option<Part> {
         let text = "Make the change there, or the next sync may undo it.";
         return Some(Part::notice(Tone::Warning, &format!("Managed by {owner}"), text));
     }
-    let text = "If a manifest declares this resource, change that file too. Applying it would undo your change.";
+    let text = "If a manifest declares this resource, make the same change in that file.";
     item.update_action().map(|_| Part::Text(text.to_owned()))
 }
 

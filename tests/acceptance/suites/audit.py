@@ -429,6 +429,9 @@ class Placement(AuditTest):
 
             step("lose the disks of a learner and of a voter")
             victims = [lost_learner, follower(cluster)]
+            # Until a lost node is removed, a proof needs its last records too. A search makes a voter copy them.
+            for node in set(cluster.nodes) - {learner, *victims}:
+                audit.find(cluster, markers[node], node)
             for victim in victims:
                 victim.process.kill()
                 shutil.rmtree(victim.data)

@@ -74,8 +74,12 @@ async fn snapshots_restore_purged_entries() {
     assert_eq!(node.snapshots().len(), 2, "two snapshots must be kept");
     let cipher = Arc::new(CountingCipher(TestCipher::with_key(node.storage_key), AtomicU64::new(0)));
     let peer_config = node.peer_config(&KnownKeys::from_nodes([&node]));
-    let reopened = RaftHandle::open(node.config(), LineMachine::default(), cipher.clone(), peer_config).await.unwrap();
-    assert_eq!(cipher.1.load(Ordering::Relaxed), 1, "startup must read the snapshot only once");
+    // Take the count at the end of the restore. After that, the maintenance task may verify both snapshots at any time.
+    let (sender, counts) = std::sync::mpsc::channel();
+    let counter = cipher.clone();
+    let machine = LineMachine::with_restore_hook(move || sender.send(counter.1.load(Ordering::Relaxed)).unwrap());
+    let reopened = RaftHandle::open(node.config(), machine, cipher, peer_config).await.unwrap();
+    assert_eq!(counts.try_iter().collect::<Vec<_>>(), [1], "startup must read the snapshot only once");
     wait_until_leader(&reopened).await;
     assert_eq!(lines(&reopened), before);
     propose_lines(&reopened, "more", 1).await;

@@ -56,13 +56,23 @@ fn parse_wait_path(line: &[u8]) -> Option<&Path> {
 
 /// A state machine that stores every payload in order and replies with their count.
 #[derive(Default)]
-pub struct LineMachine(Arc<Vec<Vec<u8>>>);
+pub struct LineMachine {
+    lines: Arc<Vec<Vec<u8>>>,
+    after_restore: Option<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl LineMachine {
+    /// Returns a machine that calls `hook` each time it has read a snapshot.
+    pub fn with_restore_hook(hook: impl Fn() + Send + Sync + 'static) -> Self {
+        Self { after_restore: Some(Box::new(hook)), ..Self::default() }
+    }
+}
 
 impl Machine for LineMachine {
     type Snapshot = Arc<Vec<Vec<u8>>>;
 
     fn apply(&mut self, _: u64, payload: &[u8]) -> Vec<u8> {
-        let lines = Arc::make_mut(&mut self.0);
+        let lines = Arc::make_mut(&mut self.lines);
         lines.push(payload.to_vec());
         lines.len().to_string().into_bytes()
     }
@@ -70,7 +80,7 @@ impl Machine for LineMachine {
     fn on_membership_applied(&mut self, _: u64, _: &Members) {}
 
     fn snapshot(&self) -> Self::Snapshot {
-        Arc::clone(&self.0)
+        Arc::clone(&self.lines)
     }
 
     fn write_snapshot(lines: &Self::Snapshot, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
@@ -97,7 +107,10 @@ impl Machine for LineMachine {
             input.read_exact(&mut line)?;
             lines.push(line);
         }
-        self.0 = Arc::new(lines);
+        self.lines = Arc::new(lines);
+        if let Some(hook) = &self.after_restore {
+            hook();
+        }
         Ok(())
     }
 }

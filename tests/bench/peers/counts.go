@@ -64,9 +64,10 @@ var countedCases = []countedCase{
 	{benchmarkCase{name: "X.509-SVID", operation: issueSVID}, 300, 1},
 	{benchmarkCase{name: "Sign with P-256", operation: sign}, 500, 1},
 	{benchmarkCase{name: "Certificate", operation: issue}, 300, 1},
-	// These two add to the state, so they come last.
-	{benchmarkCase{name: "Stored certificate", operation: issueStored}, 300, 1},
+	// These two add to the state, so they come last. A node scans its stored certificates every five seconds, which
+	// would add to any later case in proportion to its duration.
 	{benchmarkCase{name: "CreateKey", operation: createKey}, 300, 1},
+	{benchmarkCase{name: "Stored certificate", operation: issueStored}, 300, 1},
 }
 
 var meshCase = countedCase{benchmarkCase{name: "Mesh decision, in the agent"}, 1000, 1}

@@ -79,7 +79,7 @@ pub(super) static CHECKS: &[Check] = &[
     },
     Check {
         id: "separation-of-duties",
-        title: "Key managers cannot decrypt",
+        title: "Key managers other than admins cannot decrypt",
         description: "Fails for a principal or group that is granted both a role that manages keys and a role that \
                       decrypts or unmasks in one namespace. The admin role, roles inherited from groups and `permit` \
                       policies are not examined.",

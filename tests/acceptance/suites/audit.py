@@ -403,6 +403,31 @@ class Loss(AuditTest):
 
 
 class Placement(AuditTest):
+    def test_proof_is_available_again_when_a_node_returns_with_its_last_records(self):
+        with Cluster() as cluster:
+            start(cluster)
+            victim = follower(cluster)
+            others = [node for node in cluster.nodes if node is not victim]
+            first, *_, last = [audit.mark(cluster, victim) for _ in range(4)]
+            prove = ("audit", "prove", f"{victim}/{audit.find(cluster, first)['index']}")
+            for node in others:
+                audit.find(cluster, last, node)
+
+            step("stop a node, and cut the last record from the copies of its log")
+            for node in (victim, *others):
+                node.process.kill()
+            for node in others:
+                segment = max((node.data / "audit" / str(victim)).glob("*.log"))
+                os.truncate(segment, len(segment.read_bytes().rstrip(b"\0")) - 50)
+            with concurrent.futures.ThreadPoolExecutor() as pool:
+                list(pool.map(lambda node: node.restart(), others))
+            with self.assertRaisesRegex(CommandFailed, "start it or remove it"):
+                cluster.cli(*prove, node=others[0])
+
+            step("start the node again")
+            victim.restart()
+            wait_for("the proof", lambda: cluster.cli(*prove, node=others[0]))
+
     def test_learner_keeps_only_its_own_log_and_answers_for_all_after_the_loss_of_disks(self):
         with Cluster() as cluster:
             start(cluster)

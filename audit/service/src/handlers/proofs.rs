@@ -138,7 +138,15 @@ impl Query<AuditFeature> for wire::GetInclusionProofRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::InclusionProof, Detail), Refusal> {
         let (log, index) = (find_log(context, &self.log, self.log_size).await?, self.index);
         let Some(InclusionProof { leaf, path }) = context.unsealed.audit.prove(log, index, self.log_size).await? else {
-            let text = format!("this node has no record {index} in the first {} records of log `{log}`", self.log_size);
+            let size = self.log_size;
+            let text = if index < size {
+                format!(
+                    "cannot prove record {index}: this node lacks some of the first {size} records of log `{log}`; if \
+                     that log's node is down, start it or remove it from the cluster"
+                )
+            } else {
+                format!("there is no record {index} in the first {size} records of log `{log}`")
+            };
             return Err(Refusal::new(Reason::NotFound, text));
         };
         let record = Record::from_leaf(&leaf)

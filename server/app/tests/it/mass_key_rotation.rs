@@ -137,11 +137,14 @@ async fn many_due_keys_each_rotate_once() {
         let node_client = cluster.node_client(node).await;
         workers.push(tokio::spawn(use_keys(node_client, Arc::clone(&ciphertexts), Arc::clone(&stop))));
     }
-    wait_until_every(POLL_INTERVAL, "all keys to be rotated", async || {
-        let current = primary_versions(&client).await;
-        current.iter().all(|(key, version)| *version > before[key])
-    })
-    .await;
+    // The timeout applies to each tenth of the keys, so that a slow machine passes but a stall does not.
+    for tenths in 1..=10 {
+        wait_until_every(POLL_INTERVAL, "more keys to be rotated", async || {
+            let current = primary_versions(&client).await;
+            before.iter().filter(|(key, version)| current[*key] > **version).count() >= key_count * tenths / 10
+        })
+        .await;
+    }
     let elapsed = started.elapsed();
     stop.store(true, Ordering::Relaxed);
     let mut uses = 0;

@@ -149,14 +149,20 @@ SEEDS ?= 30
 SEED ?= 1
 SIM_PROFILE ?= sim
 SIM = target/$(if $(filter dev,$(SIM_PROFILE)),debug,$(SIM_PROFILE))/sim-raft
+# Runs tier A's tests with the flags and features of `sim-build`, so that the libraries are optimized only once.
+SIM_TEST = RUSTFLAGS='--cfg tokio_unstable' cargo test --locked --profile $(SIM_PROFILE) --package sim \
+	--package sim-raft --features sim-raft/simulation --test it
 sim: sim-build
 	$(SIM) many $(SEEDS) $(SEED)
 	test $(SEEDS) -lt 10 || $(SIM) scripts 1 $(SEED)
 	test $(SEEDS) -lt 10 || $(SIM) twice 3 $(SEED)
-	test $(SEEDS) -lt 10 || SEED=$(SEED) SEEDS=$$(($(SEEDS) * 100)) \
-		cargo test --locked --profile $(SIM_PROFILE) --package sim --test it sites:: -- --nocapture
-	test $(SEEDS) -lt 10 || SEED=$(SEED) SEEDS=$(SEEDS) DAILY=1 \
-		cargo test --locked --profile $(SIM_PROFILE) --package sim --test it years:: -- --nocapture
+	test $(SEEDS) -lt 10 || SEED=$(SEED) SEEDS=$$(($(SEEDS) * 100)) $(SIM_TEST) sites:: -- --nocapture
+	test $(SEEDS) -lt 10 || SEED=$(SEED) SEEDS=$(SEEDS) DAILY=1 $(SIM_TEST) years:: -- --nocapture
+
+# Runs many seeds of the tier A simulation, starting at SEED.
+.PHONY: sim-state
+sim-state:
+	SEED=$(SEED) SEEDS=20000 LONG_SEEDS=500 $(SIM_TEST) seeds::
 
 # Injects each deliberate bug in turn and checks that the simulation detects it within 100 seeds.
 sim-plants: sim-build

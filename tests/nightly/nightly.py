@@ -37,7 +37,7 @@ def all_steps(seed):
         "tests": f"{long_tests} cargo test --workspace --locked --no-fail-fast",
         "tour": "make programs PROFILE=dev && .ci/tour target/debug/chancery 2",
         "model": "make model",
-        "sim-state": f"SEED={seed} SEEDS=20000 LONG_SEEDS=500 cargo test --locked --profile sim --package sim seeds::",
+        "sim-state": f"make sim-state SEED={seed}",
         "sim-raft": f"make sim SEEDS=1000 SEED={seed}",
         "sim-plants": "make sim-plants",
         "chaos": f"make test-tools programs chaos ROUNDS=3 CHAOS_ARGS='{chaos_args} --other $(BUILT)/chancery'",

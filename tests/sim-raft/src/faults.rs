@@ -109,13 +109,14 @@ impl FaultInjector {
 
     /// Crashes and later restarts each node that stopped after a disk failure, as a supervisor would.
     fn crash_stopped_nodes(&mut self, sim: &mut Sim<'_>, checker: &mut SafetyChecker, now: Duration) {
-        let stopped: Vec<NodeId> =
-            self.sim_nodes.iter().map(|sim_node| sim_node.node).filter(|node| !self.down.contains(node)).collect();
+        let has_stopped = |sim_node: &&SimNode| {
+            let watch = sim_node.watches.get(sim_node.node);
+            sim_node.start_failed.swap(false, Ordering::Relaxed)
+                || watch.is_some_and(|watch| watch.status.borrow().role == Role::Stopped)
+        };
+        let stopped: Vec<NodeId> = self.sim_nodes.iter().filter(has_stopped).map(|sim_node| sim_node.node).collect();
         for node in stopped {
-            let watch = self.watches().get(node);
-            if watch.is_some_and(|watch| watch.status.borrow().role == Role::Stopped) {
-                self.crash(sim, checker, node, now);
-            }
+            self.crash(sim, checker, node, now);
         }
     }
 

@@ -53,6 +53,8 @@ pub(crate) struct SimNode {
     pub(crate) watches: NodeWatches,
     /// If set, the newest snapshot is corrupted before the next start.
     pub(crate) corrupt_snapshot: Arc<AtomicBool>,
+    /// Set when an injected disk failure prevented the start, so that the node is restarted.
+    pub(crate) start_failed: Arc<AtomicBool>,
 }
 
 /// The watch channels of all running nodes. Clones share the same map.
@@ -88,6 +90,11 @@ impl SimNode {
         }
         let raft = match self.open_raft().await {
             Ok(raft) => raft,
+            // A start writes to the log if the log ends before the snapshot.
+            Err(error) if error.to_string().contains("the simulated disk failed") => {
+                self.start_failed.store(true, Ordering::Relaxed);
+                return Ok(());
+            }
             Err(error) => {
                 self.recorder.record_violation(format!("{} failed to start: {error}", self.node));
                 return Ok(());

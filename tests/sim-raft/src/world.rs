@@ -315,6 +315,7 @@ fn create_nodes(count: u64, recorder: &Recorder, watches: &NodeWatches, bug: Opt
         keys: Arc::clone(&keys),
         watches: watches.clone(),
         corrupt_snapshot: Arc::default(),
+        start_failed: Arc::default(),
     };
     identities.into_iter().map(sim_node).collect()
 }

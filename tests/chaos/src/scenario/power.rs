@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use chancery_client::Client;
@@ -26,8 +26,8 @@ use super::ScenarioConfig;
 use super::disk::SyncFaultInjector;
 use super::harness::{node_config, node_dir};
 
-/// Number of acknowledged writes between two power cuts, unless `CHAOS_WRITES_PER_ROUND` sets it. Six cuts add up to
-/// more than 10,000 writes.
+/// Average number of acknowledged writes between two power cuts, unless `CHAOS_WRITES_PER_ROUND` sets it. Six cuts add
+/// up to more than 10,000 writes.
 const WRITES_PER_ROUND: usize = 1_800;
 const WRITERS: usize = 48;
 const IMAGE_BYTES: u64 = 512 << 20;
@@ -51,7 +51,8 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
         (SeededRng::new(config.seed), Vec::new(), vec![0; config.nodes]);
     let mut ignored_acks = 0;
     for round in 0..usize::try_from(config.rounds)? {
-        let target_count = (round + 1) * writes_per_round;
+        writers.pause_at(usize::MAX);
+        let target_count = ((round + 1) * writes_per_round).max(writers.count() + writes_per_round / 4);
         wait_for_writes(&writers, target_count).await?;
         let count = round % config.nodes + 1;
         // The cut starts at the leader in even rounds and at a follower in odd rounds.
@@ -63,6 +64,8 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
         }
         let before = writers.checkpoint();
         power_off(&config.dir, &disks, &victims)?;
+        // Recovery and the check take longer with each key. Unlimited writes in that time would fill the disks.
+        writers.pause_at(writers.count() + writes_per_round / 2);
         let from = Instant::now();
         for node in &victims {
             cluster.node(*node)?.kill()?;
@@ -199,6 +202,8 @@ struct Writers {
 struct WriterState {
     stop: AtomicBool,
     next: AtomicU32,
+    /// The writers wait while at least this many writes have been acknowledged.
+    pause_at: AtomicUsize,
     /// Key ID of every acknowledged key, by name.
     acknowledged: Mutex<BTreeMap<String, String>>,
     ciphertexts: Mutex<Vec<Vec<u8>>>,
@@ -219,6 +224,11 @@ impl Writers {
 
     fn count(&self) -> usize {
         self.state.acknowledged().len()
+    }
+
+    /// Lets the writers run until `count` writes have been acknowledged in all. They start paused.
+    fn pause_at(&self, count: usize) {
+        self.state.pause_at.store(count, Ordering::Relaxed);
     }
 
     /// Returns the writes acknowledged so far.
@@ -294,6 +304,10 @@ impl WriterState {
 
 async fn write_loop(state: Arc<WriterState>, client: Client) {
     while !state.stop.load(Ordering::Relaxed) {
+        if state.acknowledged().len() >= state.pause_at.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            continue;
+        }
         let number = state.next.fetch_add(1, Ordering::Relaxed);
         let request = kms::CreateKeyRequest {
             parent: "namespaces/default".into(),

@@ -416,7 +416,8 @@ class Placement(AuditTest):
             step("stop a node, and cut the last record from the copies of its log")
             for node in (victim, *others):
                 node.process.kill()
-            for node in others:
+            # The last node is a learner, which has no copy.
+            for node in others[:-1]:
                 segment = max((node.data / "audit" / str(victim)).glob("*.log"))
                 os.truncate(segment, len(segment.read_bytes().rstrip(b"\0")) - 50)
             with concurrent.futures.ThreadPoolExecutor() as pool:

@@ -16,8 +16,10 @@ use crate::certificates::START_TIME;
 use crate::rng::Rng;
 use crate::sites::node_info;
 
-/// A restarted node needs this many reports to synchronize its steady clock, and to say so.
+/// A restarted node usually needs this many reports to synchronize its steady clock, and to say so.
 const ROUNDS_TO_SYNCHRONIZE: usize = 3;
+/// It needs more if too few of the others' reports fall between two of its own.
+const SYNCHRONIZE_ATTEMPTS_MAX: usize = 5;
 /// The leader's duties enable each other, but never in a longer chain.
 const DUTY_ROUNDS_MAX: usize = 10;
 
@@ -100,6 +102,17 @@ impl Cluster {
     /// Lets the nodes report at their real pace for a few seconds.
     pub(super) fn synchronize(&mut self) -> CheckResult {
         (0..ROUNDS_TO_SYNCHRONIZE).try_for_each(|_| self.report_after(NODE_REPORT_INTERVAL))
+    }
+
+    /// Lets the nodes report until a restarted node is synchronized. A real rolling restart waits for `/readyz`.
+    pub(super) fn wait_until_synchronized(&mut self, index: usize) -> CheckResult {
+        for _ in 0..SYNCHRONIZE_ATTEMPTS_MAX {
+            self.synchronize()?;
+            if self.nodes.get(index).and_then(|node| node.clock()?.report(node.sample(self.now))).is_some() {
+                return Ok(());
+            }
+        }
+        Err(format!("the clock of node {index} is not synchronized after its restart"))
     }
 
     /// Lets time pass, and then lets each running node report once.

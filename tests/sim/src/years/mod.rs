@@ -385,7 +385,7 @@ impl Scenario {
             let downtime = self.duration(&[MINUTE]);
             self.cluster.report_after(downtime)?;
             self.cluster.start(index);
-            self.cluster.synchronize()?;
+            self.cluster.wait_until_synchronized(index)?;
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ const ROUNDS_TO_SYNCHRONIZE: usize = 3;
 /// It needs more if too few of the others' reports fall between two of its own.
 const SYNCHRONIZE_ATTEMPTS_MAX: usize = 5;
 /// The leader's duties enable each other, but never in a longer chain.
-const DUTY_ROUNDS_MAX: usize = 10;
+const DUTY_ROUNDS_MAX: usize = 40;
 
 /// A voter and its machine.
 pub(super) struct Node {

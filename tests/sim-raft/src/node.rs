@@ -90,7 +90,7 @@ impl SimNode {
         }
         let raft = match self.open_raft().await {
             Ok(raft) => raft,
-            // A start writes to the log if the log ends before the snapshot.
+            // Startup purges a log that ends before the snapshot, so an injected disk failure can make it fail.
             Err(error) if error.to_string().contains("the simulated disk failed") => {
                 self.start_failed.store(true, Ordering::Relaxed);
                 return Ok(());

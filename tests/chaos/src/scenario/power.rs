@@ -64,7 +64,7 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
         }
         let before = writers.checkpoint();
         power_off(&config.dir, &disks, &victims)?;
-        // Recovery and the check take longer with each key. Unlimited writes in that time would fill the disks.
+        // Limit the writes during recovery and verification. Both slow down as keys are added, so the disks would fill.
         writers.pause_at(writers.count() + writes_per_round / 2);
         let from = Instant::now();
         for node in &victims {

@@ -27,6 +27,8 @@ pub struct SteadyClock {
     has_reported_lower_bound: bool,
     /// The entry of this node's last report, and the monotonic clock when it was sent.
     last_report: Option<(Revision, Millis)>,
+    /// How far this clock was ahead of cluster time at the last comparison. At most `CLOCK_SKEW_MAX`.
+    lead: Millis,
 }
 
 /// The steady clock's time at one reading of the monotonic clock.
@@ -43,13 +45,17 @@ impl SteadyClock {
             return;
         }
         if state.time_epoch() > self.epoch {
-            *self = Self { epoch: state.time_epoch(), ..Self::default() };
+            // If the time was set while this node was running, there is no stop that its wall clock must measure.
+            let knew_time = self.last_report.is_some() && self.is_synchronized && !self.is_lower_bound;
+            // A correct wall clock is more precise than the log entry, and synchronizes the node below.
+            let is_wall_wrong = ClockOffset::between(sample.wall, state.time()).is_some();
+            *self = Self { epoch: state.time_epoch(), is_synchronized: knew_time && is_wall_wrong, ..Self::default() };
         }
         // Cluster time is a lower bound, however old the state is.
         if self.anchor.is_none() || self.steady(sample) < state.time() {
             self.anchor = Some(Anchor { time: state.time(), boot: sample.boot });
         }
-        let offset = ClockOffset::between(sample.wall, self.steady(sample));
+        let offset = self.wall_offset(sample);
         self.is_lower_bound &= offset.is_some();
         match offset {
             None if self.is_synchronized => self.slew(sample),
@@ -87,14 +93,14 @@ impl SteadyClock {
             if is_ahead {
                 self.anchor = Some(Anchor { time: state.time(), boot: sent.boot });
             }
+            self.lead = self.steady(sent).since(state.time());
         }
     }
 
     /// Returns the time by which the node dates and schedules. It is the wall clock, unless that is wrong.
     #[must_use]
     pub fn now(&self, sample: ClockSample) -> Time {
-        let steady = self.steady(sample);
-        if ClockOffset::between(sample.wall, steady).is_none() { sample.wall } else { steady }
+        if self.wall_offset(sample).is_none() { sample.wall } else { self.steady(sample) }
     }
 
     /// Returns the reading for a node report, or `None` if the clock is not synchronized.
@@ -109,7 +115,7 @@ impl SteadyClock {
     pub fn status(&self, state: &State, sample: ClockSample) -> ClockStatus {
         let is_shared = |own: ClockOffset| state.clock_offset().is_some_and(|majority| majority.has_direction_of(own));
         let is_uncertain = self.is_lower_bound || self.has_reported_lower_bound;
-        match ClockOffset::between(sample.wall, self.steady(sample)) {
+        match self.wall_offset(sample) {
             None => ClockStatus::Correct,
             Some(_) if !self.is_synchronized => ClockStatus::Unsynchronized,
             // The state may be from before the stop.
@@ -124,6 +130,14 @@ impl SteadyClock {
     pub fn steady(&self, sample: ClockSample) -> Time {
         let Some(Anchor { time, boot }) = self.anchor else { return sample.wall };
         Time(time.0.saturating_add(sample.boot.0).saturating_sub(boot.0))
+    }
+
+    /// Returns how far the wall clock is from this clock, or `None` if it agrees with this clock or with cluster time.
+    /// The two differ if the node started with a wall clock that was slightly ahead.
+    fn wall_offset(&self, sample: ClockSample) -> Option<ClockOffset> {
+        let steady = self.steady(sample);
+        let differs_from_cluster = ClockOffset::between(sample.wall, steady.before(self.lead)).is_some();
+        ClockOffset::between(sample.wall, steady).filter(|_| differs_from_cluster)
     }
 
     fn slew(&mut self, sample: ClockSample) {

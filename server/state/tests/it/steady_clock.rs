@@ -131,6 +131,43 @@ fn small_step_is_followed_and_undone_but_time_never_goes_below_the_truth() {
 }
 
 #[test]
+fn small_step_is_undone_if_the_clocks_are_corrected_within_30_days() {
+    for (days, is_undone) in [(1, true), (29, true), (31, false)] {
+        let mut machines = Machines::start();
+        let wait = Millis(11 * MINUTE.0);
+        machines.set_clocks(3, ClockOffset::Ahead(Millis(20 * MINUTE.0)));
+        machines.run(wait);
+        machines.true_time = machines.true_time.after(Millis::from_days(days));
+        machines.run(MINUTE);
+        machines.correct_clocks();
+        machines.run(wait);
+        assert_eq!(machines.error().is_none(), is_undone, "after {days} days");
+    }
+}
+
+#[test]
+fn time_stays_known_after_a_step_that_only_one_clock_agrees_with() {
+    let mut machines = Machines::start();
+    machines.nodes[0].1 = Some(ClockOffset::Ahead(Millis(20 * MINUTE.0)));
+    machines.nodes[1].1 = Some(ClockOffset::Ahead(YEAR));
+    machines.run(Millis(11 * MINUTE.0));
+    assert_eq!(machines.status(0), ClockStatus::Correct);
+    assert!(machines.cluster.state.is_time_known());
+}
+
+#[test]
+fn node_that_started_slightly_ahead_serves_once_its_clock_is_corrected() {
+    let mut machines = Machines::start();
+    for (index, seconds) in [(0, 14), (1, 14), (1, 35)] {
+        machines.nodes[index] = (SteadyClock::default(), Some(ClockOffset::Ahead(Millis::from_secs(seconds))));
+        machines.run(MINUTE);
+    }
+    machines.correct_clocks();
+    machines.run(MINUTE);
+    assert_eq!([0, 1, 2].map(|index| machines.status(index)), [ClockStatus::Correct; 3]);
+}
+
+#[test]
 fn only_a_stop_of_all_nodes_is_a_jump() {
     for restarts in [false, true] {
         let mut machines = Machines::start();

@@ -73,12 +73,11 @@ impl State {
     #[must_use]
     pub fn due_time_step(&self) -> bool {
         let Some(ClockDisagreement { offset, since }) = self.progress().clock_disagreement else { return false };
-        let recent = self.progress().last_jump.filter(|last| self.time().since(last.to) < CLOCK_STEP_INTERVAL_MIN);
+        let jump_within = |period| self.progress().last_jump.filter(|last| self.time().since(last.to) < period);
         let is_allowed = match offset {
-            ClockOffset::Ahead(size) => size <= CLOCK_JUMP_MAX && recent.is_none(),
-            ClockOffset::Behind(size) => {
-                recent.is_some_and(|step| step.length() <= CLOCK_JUMP_MAX && step.covers(size))
-            }
+            ClockOffset::Ahead(size) => size <= CLOCK_JUMP_MAX && jump_within(CLOCK_STEP_INTERVAL_MIN).is_none(),
+            ClockOffset::Behind(size) => jump_within(CLOCK_JUMP_DOUBT_PERIOD)
+                .is_some_and(|step| step.length() <= CLOCK_JUMP_MAX && step.covers(size)),
         };
         is_allowed && self.time().since(since) >= CLOCK_AGREEMENT_PERIOD
     }

@@ -46,6 +46,8 @@ const DAYS_AFTER_FAULT: u64 = 9;
 /// Largest size of the state without key versions, for each voter and for the rest.
 const BYTES_PER_VOTER_MAX: usize = 12_000;
 const OTHER_BYTES_MAX: usize = 40_000;
+/// Size of the login and the request IDs of one round of work. They are retained during an unconfirmed jump.
+const BYTES_PER_ROUND_MAX: usize = 1_000;
 
 /// A deliberate bug, which the simulation must detect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -119,6 +121,8 @@ struct Scenario {
     may_be_behind: bool,
     /// From the start of the earliest fault that a reset may blame, to the start of the current one.
     earlier_faults: std::ops::Range<Time>,
+    /// Rounds of work whose expired rows may still be stored because of an unconfirmed jump.
+    retained_rounds: usize,
     /// What has happened since the last fault began.
     history: Vec<String>,
     stats: RunStats,
@@ -138,7 +142,18 @@ impl Scenario {
         let clients = Clients::new(&mut cluster, Rng::new(rng.next_u64()))?;
         let (confirms_jumps, stats) = (seed.is_multiple_of(2), RunStats::default());
         let (earlier_faults, history) = (START_TIME..START_TIME, Vec::new());
-        Ok(Self { rng, pace, confirms_jumps, cluster, clients, may_be_behind: false, earlier_faults, history, stats })
+        Ok(Self {
+            rng,
+            pace,
+            confirms_jumps,
+            cluster,
+            clients,
+            may_be_behind: false,
+            earlier_faults,
+            retained_rounds: 0,
+            history,
+            stats,
+        })
     }
 
     fn run(&mut self) -> CheckResult {
@@ -318,7 +333,9 @@ impl Scenario {
         ensure!(versions <= 1 + days + self.stats.faults, "the daily key has {versions} versions after {days} days");
         let bytes = Rows::of(&self.cluster.state)?.bytes_without_key_versions();
         self.stats.bytes_max = self.stats.bytes_max.max(bytes);
-        let bytes_max = OTHER_BYTES_MAX + BYTES_PER_VOTER_MAX * self.cluster.nodes.len();
+        let bytes_max = OTHER_BYTES_MAX
+            + BYTES_PER_VOTER_MAX * self.cluster.nodes.len()
+            + BYTES_PER_ROUND_MAX * self.retained_rounds;
         ensure!(bytes <= bytes_max, "the state has grown to {bytes} bytes");
         Ok(())
     }
@@ -346,6 +363,9 @@ impl Scenario {
         ensure!(self.cluster.serving_nodes().next().is_some(), "every node steps aside");
         self.cluster.run_duties()?;
         self.clients.work(&mut self.cluster, &mut self.stats)?;
+        let retains_rows = self.cluster.state.earliest_time() < self.cluster.state.time();
+        // Afterward, rows are pruned gradually, but faster than they were added.
+        self.retained_rounds = self.retained_rounds.saturating_add_signed(if retains_rows { 1 } else { -1 });
         // A new authority may have waited for the agent.
         self.cluster.run_duties()?;
         self.clients.check_safety(&self.cluster, &mut self.stats)?;

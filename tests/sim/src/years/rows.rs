@@ -19,7 +19,8 @@ const ACCESS_TOKENS: u8 = 45;
 const DEADLINES: [(u8, &str, Millis); 8] = [
     (OPERATORS, "expires", ENROLLMENT_TTL_MAX),
     (AGENTS, "expires", ENROLLMENT_TTL_MAX),
-    (KEYS, "next_due", Millis::from_days(1)),
+    // A reset keeps a deadline that is up to five minutes too far away, because clock skew can explain that much.
+    (KEYS, "next_due", Millis::from_secs((24 * 60 + 5) * 60)),
     (KEYS, "due", WAITING_PERIOD_DEFAULT),
     (AUTHORITIES, "not_after", AUTHORITY_LIFETIME),
     (SVID_REVOCATIONS, "expires", SVID_TTL_MAX),
@@ -58,7 +59,7 @@ impl Rows {
     /// Checks that no event is dated after `now`, and that no deadline is further away than its kind allows.
     pub(super) fn check_nothing_in_future(&self, now: Time) -> CheckResult {
         for (table, row) in self.rows.iter().filter_map(|row| row.split_first()) {
-            for (start, _) in row.iter().enumerate().filter(|(_, byte)| **byte == TIME_PREFIX[0]) {
+            for start in std::iter::successors(Some(0), |start| Some(start + token_length(row.get(*start..)?)?)) {
                 let (name, value) = row.split_at(start);
                 let Some([_, number @ ..]) = value.first_chunk::<9>().filter(|_| value.starts_with(&TIME_PREFIX))
                 else {
@@ -103,4 +104,21 @@ impl Rows {
         bytes.extend(sum);
         read_snapshot(&mut bytes.as_slice()).map_err(|error| error.to_string())
     }
+}
+
+/// Returns the length of the first MessagePack scalar, or header of an array or map, or `None` if `bytes` is empty.
+fn token_length(bytes: &[u8]) -> Option<usize> {
+    Some(match *bytes {
+        [] => return None,
+        // Strings and byte strings, whose contents can look like a time. None reaches 64 KiB in this scenario.
+        [marker @ 0xa0..=0xbf, ..] => 1 + usize::from(marker & 0x1f),
+        [0xc4 | 0xd9, length, ..] => 2 + usize::from(length),
+        [0xc5 | 0xda, high, low, ..] => 3 + usize::from(u16::from_be_bytes([high, low])),
+        // Numbers and headers with 8, 16, 32 and 64 bits.
+        [0xcc | 0xd0, ..] => 2,
+        [0xcd | 0xd1 | 0xdc | 0xde, ..] => 3,
+        [0xca | 0xce | 0xd2 | 0xdd | 0xdf, ..] => 5,
+        [0xcb | 0xcf | 0xd3, ..] => 9,
+        _ => 1,
+    })
 }

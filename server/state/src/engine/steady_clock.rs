@@ -45,7 +45,7 @@ impl SteadyClock {
             return;
         }
         if state.time_epoch() > self.epoch {
-            // If the time was set while this node was running, there is no stop that its wall clock must measure.
+            // A node that was running when cluster time was set has no downtime to measure, so it stays synchronized.
             let knew_time = self.last_report.is_some() && self.is_synchronized && !self.is_lower_bound;
             // A correct wall clock is more precise than the log entry, and synchronizes the node below.
             let is_wall_wrong = ClockOffset::between(sample.wall, state.time()).is_some();

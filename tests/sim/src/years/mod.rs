@@ -46,7 +46,7 @@ const DAYS_AFTER_FAULT: u64 = 9;
 /// Largest size of the state without key versions, for each voter and for the rest.
 const BYTES_PER_VOTER_MAX: usize = 12_000;
 const OTHER_BYTES_MAX: usize = 40_000;
-/// Size of the login and the request IDs of one round of work. They are retained during an unconfirmed jump.
+/// Largest size of the token and idempotency records that one call of `work` stores.
 const BYTES_PER_ROUND_MAX: usize = 1_000;
 
 /// A deliberate bug, which the simulation must detect.
@@ -121,7 +121,7 @@ struct Scenario {
     may_be_behind: bool,
     /// From the start of the earliest fault that a reset may blame, to the start of the current one.
     earlier_faults: std::ops::Range<Time>,
-    /// Rounds of work whose expired rows may still be stored because of an unconfirmed jump.
+    /// The number of `work` calls whose expired rows may still be stored because of an unconfirmed clock jump.
     retained_rounds: usize,
     /// What has happened since the last fault began.
     history: Vec<String>,
@@ -364,7 +364,7 @@ impl Scenario {
         self.cluster.run_duties()?;
         self.clients.work(&mut self.cluster, &mut self.stats)?;
         let retains_rows = self.cluster.state.earliest_time() < self.cluster.state.time();
-        // Afterward, rows are pruned gradually, but faster than they were added.
+        // Once a clock jump no longer retains expired rows, they are pruned faster than they were added.
         self.retained_rounds = self.retained_rounds.saturating_add_signed(if retains_rows { 1 } else { -1 });
         // A new authority may have waited for the agent.
         self.cluster.run_duties()?;

@@ -146,6 +146,24 @@ fn small_step_is_undone_if_the_clocks_are_corrected_within_30_days() {
 }
 
 #[test]
+fn two_steps_are_undone_only_by_a_reset() {
+    let mut machines = Machines::start();
+    let wait = Millis(11 * MINUTE.0);
+    for minutes in [20, 40] {
+        machines.true_time = machines.true_time.after(Millis::from_days(1));
+        machines.set_clocks(3, ClockOffset::Ahead(Millis(minutes * MINUTE.0)));
+        machines.run(wait);
+        assert_eq!(machines.status(0), ClockStatus::Correct, "follows the step to {minutes} minutes");
+    }
+    machines.correct_clocks();
+    machines.run(wait);
+    assert!(matches!(machines.status(0), ClockStatus::Majority(ClockOffset::Behind(_))));
+    machines.cluster.execute(ClusterCommand::ResetTime).expect("resets");
+    machines.run(MINUTE);
+    assert_eq!((machines.status(0), machines.error()), (ClockStatus::Correct, None));
+}
+
+#[test]
 fn time_stays_known_after_a_step_that_only_one_clock_agrees_with() {
     let mut machines = Machines::start();
     machines.nodes[0].1 = Some(ClockOffset::Ahead(Millis(20 * MINUTE.0)));

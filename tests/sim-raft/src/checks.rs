@@ -202,7 +202,14 @@ impl SafetyChecker {
     /// before it, and all later ones.
     fn candidate_memberships(&self, node: NodeId, index: u64) -> Vec<&Quorums> {
         let Some(observed) = self.nodes.get(&node) else { return Vec::new() };
-        let is_in_log = |at: u64, term: u64| at <= observed.purged || observed.log.get(&at) == Some(&term);
+        let is_in_log = |at: u64, term: u64| {
+            if at <= observed.purged {
+                // A snapshot contains only committed entries, and none that a later leader overwrote.
+                self.committed_term(at).is_none_or(|committed| committed == term)
+            } else {
+                observed.log.get(&at) == Some(&term)
+            }
+        };
         let index_if_in_log = |(at, known): (&u64, &'_ Vec<(u64, Quorums)>)| {
             known.iter().any(|(term, _)| is_in_log(*at, *term)).then_some(*at)
         };
@@ -210,6 +217,16 @@ impl SafetyChecker {
         let later =
             self.quorums.range(first..).flat_map(|(at, known)| known.iter().map(move |membership| (*at, membership)));
         later.filter(|(at, (term, _))| is_in_log(*at, *term)).map(|(_, (_, membership))| membership).collect()
+    }
+
+    /// Returns the term of the committed entry at `index`, if it is known. Only commands are recorded as committed, so
+    /// for a blank or membership entry this follows the log back from the next command.
+    fn committed_term(&self, index: u64) -> Option<u64> {
+        let (command, term) = self.committed.range(index..).next()?;
+        (index + 1..=*command).rev().try_fold(*term, |term, at| {
+            let (_, previous_term) = self.entries.get(&(at, term))?;
+            *previous_term
+        })
     }
 
     fn check_status(&mut self, node: NodeId) -> CheckResult {

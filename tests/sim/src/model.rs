@@ -196,7 +196,8 @@ impl Model {
         ensure!(after.global_revision() >= before.global_revision(), "global revision decreased");
         ensure!(after.bundle_sequence() >= before.bundle_sequence(), "bundle sequence decreased");
         ensure!(after.trust_sequence() >= before.trust_sequence(), "trust document sequence decreased");
-        let roots = |state: &State| state.bundle().map(|bundle| bundle.roots);
+        // The order has no meaning. Roots are sorted by age, so a reset of cluster time can change it.
+        let roots = |state: &State| state.bundle().map(|bundle| BTreeSet::from_iter(bundle.roots));
         if roots(before) != roots(after) {
             ensure!(after.bundle_sequence() > before.bundle_sequence(), "roots changed without a new bundle sequence");
         }

@@ -1,6 +1,6 @@
 """Wrong clocks and long downtimes, as docs/spec/state.md §5 specifies them.
 
-Each row of `CASES` is a test with its own cluster. It ends with nine simulated days, because some damage shows only
+Each row of `CASES` is a test with its own cluster. Most end with nine simulated days, because some damage shows only
 when the authorities have rotated.
 """
 
@@ -161,6 +161,27 @@ class Downtime:
         test.check_destructions_are_not_early()
 
 
+class CommandAfterCorrection:
+    """A script corrects the clocks and sets cluster time at once, while the nodes' last reports are still wrong."""
+
+    def run(self, test):
+        cluster = test.cluster
+        # An approval would give the nodes time to report.
+        cluster.cli("auth", "approval", "set-rules", "--required", 0)
+        commands = [(cluster.as_seal_holder, "reset-time"), (cluster.cli, "reset-time"), (cluster.cli, "confirm-time")]
+        # Each command races with the next reports, so it runs several times.
+        for run_command, name in commands * 3:
+            cluster.clocks.set_error(NODES, 20 * DAY)
+            wait_for("the nodes to report their wrong clocks", lambda: cluster.status().get("clock_time"))
+            cluster.clocks.set_error(NODES, 0)
+            try:
+                run_command("cluster", name)
+            except CommandFailed as failure:
+                check_in("PRECONDITION_FAILED", failure.done.stderr)
+            test.check_cluster_time()
+            wait_for("the nodes to report the correction", lambda: not cluster.status().get("clock_time"))
+
+
 CASES = {
     "all_200_days_ahead_for_26_hours": WrongClocks(EVERYTHING, 200 * DAY, lasts=26 * HOUR),
     "all_200_days_behind_for_26_hours": WrongClocks(EVERYTHING, -200 * DAY, lasts=26 * HOUR),
@@ -173,6 +194,7 @@ CASES = {
     "all_start_366_days_ahead": WrongClocks(EVERYTHING, 366 * DAY, across_stop=True),
     "all_start_366_days_behind": WrongClocks(EVERYTHING, -366 * DAY, across_stop=True),
     "all_start_11_years_ahead": WrongClocks(EVERYTHING, 11 * YEAR, across_stop=True),
+    "command_after_correction": CommandAfterCorrection(),
     "leader_2_hours_ahead": WrongClocks(LEADER, 2 * HOUR),
     "leader_2_hours_behind": WrongClocks(LEADER, -2 * HOUR),
     "leader_366_days_ahead": WrongClocks(LEADER, 366 * DAY),

@@ -20,8 +20,8 @@ use proto::cluster::v1::{RecoverOperatorRequest, RecoverOperatorResponse, Recove
 use state::{ClusterCommand, Command, IdempotencyKey, OperatorCommand, SealProof};
 use types::{Action, OperatorName, Principal, Reason, Refusal, RequestId, ResourceKind, SpkiHash, Time};
 
-use crate::seal;
 use crate::seal::{SealContext, SealCredential, SealError, SealRecord, SealStore, UnsealedRoots};
+use crate::{clock_reports, seal};
 
 /// Delay after a failed attempt, to slow down guessing.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
@@ -58,6 +58,7 @@ pub(crate) async fn recover_time(
         let key = idempotency_key(Action::RecoverTime, &request.request_id, &[])?;
         let root_epoch = unsealed.fresh_state().await?.root_epoch();
         let seal_proof = verify_seal_secret(node, &unsealed, root_epoch, secret).await?;
+        clock_reports::check_current(&unsealed.state())?;
         if !request.force {
             unsealed.state().check_reset_is_plausible()?;
         }

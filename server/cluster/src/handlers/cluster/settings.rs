@@ -7,7 +7,7 @@ use proto::cluster::v1 as wire;
 use state::{ClusterCommand, ClusterLimits, Command, Reply, State};
 use types::Refusal;
 
-use crate::ClusterFeature;
+use crate::{ClusterFeature, clock_reports};
 
 impl Mutation<ClusterFeature> for wire::SetLeaseRequest {
     request_fields!(dry);
@@ -57,6 +57,7 @@ impl Mutation<ClusterFeature> for wire::ResetTimeRequest {
     request_fields!(dry);
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        clock_reports::check_current(context.state)?;
         if !self.force {
             context.state.check_reset_is_plausible()?;
         }
@@ -76,10 +77,11 @@ impl Mutation<ClusterFeature> for wire::ConfirmTimeRequest {
         Self { to_time: None, ..self }
     }
 
-    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let to = self.to_time.as_ref().map(|to| time::time("to_time", to)).transpose()?.ok_or_else(|| {
             Refusal::invalid("`to_time` is missing: specify the end time of the clock jump that you are confirming")
         })?;
+        clock_reports::check_current(context.state)?;
         Ok(Command::Cluster(ClusterCommand::ConfirmTime { to }))
     }
 

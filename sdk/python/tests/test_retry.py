@@ -47,6 +47,11 @@ class Retries(unittest.TestCase):
         self.assertRaisesRegex(Error, "no node responded: a: no; b: no; c: no", self.call, HANG)
         self.assertAlmostEqual(self.now, 30)
 
+    def test_timeout_of_the_call_does_not_hide_an_earlier_cause(self):
+        self.failover = Failover("a", 30, lambda: self.now, self.sleep)
+        untrusted = AttemptFailed(Error("untrusted certificate"))
+        self.assertRaisesRegex(Error, "a: untrusted certificate", self.call, refusal(None), untrusted, HANG)
+
     def test_last_refusal_outranks_connection_errors(self):
         self.assertRaisesRegex(Error, "NO_QUORUM", self.call, refusal("NO_QUORUM"), refusal(None))
         self.assertGreater(self.now, 28)

@@ -88,7 +88,10 @@ class Failover:
                 try:
                     result = attempt(address, min(limit, remaining) if count > 1 else remaining)
                 except AttemptFailed as failed:
-                    error = failures[address] = failed.error
+                    error = failed.error
+                    # An attempt that the deadline cuts short must not hide why the earlier ones failed.
+                    if address not in failures or self._clock() < deadline:
+                        failures[address] = error
                     any_reachable |= not failed.unreachable
                     delay = max(delay, failed.retry_after)
                     if failed.renewable:

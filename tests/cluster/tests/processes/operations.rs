@@ -9,6 +9,7 @@ use proto::audit::v1 as wire;
 use proto::kms::v1 as kms;
 
 use crate::backup_restore::path_str;
+use crate::membership::wait_for_record;
 use crate::support::{Cluster, ClusterSpec, command, create_key, files_under, run_ok, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -97,6 +98,12 @@ async fn rolled_back_node_stops_and_harms_no_other() {
     cluster.wait_for_voters(&client).await;
     encrypt(&third, &key, 20).await;
     run_ok(&cluster, &["audit", "verify"]);
+    // Verification writes audit records too. The rollback would lose any that have not been copied.
+    let list = kms::ListKeysRequest { parent: "namespaces/default".into(), ..Default::default() };
+    third.keys().list(list).await.expect("lists");
+    for node in 0..2 {
+        wait_for_record(&cluster.node_client(node).await, 3, "KeyService.ListKeys").await;
+    }
     cluster.nodes[2].kill();
     std::fs::remove_dir_all(&dir).expect("deletes");
     std::fs::rename(&snapshot, &dir).expect("renames");

@@ -19,7 +19,7 @@ from harness.guide import Reader, Terminal, blocks
 from harness.hosts import hosts, replace_host
 from harness.process import CommandFailed, Process, run, step, wait_for
 
-DOCS, BOOK = tools.REPOSITORY / "docs", tools.REPOSITORY / "target/book"
+DOCS, BOOK = tools.REPOSITORY / "docs", (tools.REPOSITORY / "target/book").resolve()
 ONE_NODE, INSTALL, RESTORE = "install/one-node.md", "install/production.md", "runbooks/restore.md"
 NODES = ["kms-1", "kms-2", "kms-3"]
 PLACEHOLDERS = ["BACKUP_RECIPIENT", "CLUSTER_ID", "CLUSTER_KEY", "REQUEST_NUMBER", "CHANGE_HASH"]

@@ -293,16 +293,10 @@ impl Scenario {
         self.settle()?;
         if self.cluster.state.clock_offset().is_some() {
             if may_need_reset {
-                self.history.push("reset the time".to_owned());
-                let before = self.cluster.state.time();
-                self.cluster.request(&Principal::Seal, ClusterCommand::RecoverTime(seal_proof(NodeId(1))))?;
-                self.clients.allow_shortening(&self.cluster, before, &self.earlier_faults);
-                self.stats.resets += 1;
+                self.reset_time()?;
             } else {
-                self.step(CLOCK_STEP_INTERVAL_MIN)?;
+                self.wait_for_time_step()?;
             }
-            self.cluster.synchronize()?;
-            self.settle()?;
         }
         self.start_all()?;
         self.may_be_behind = false;
@@ -317,6 +311,29 @@ impl Scenario {
         self.work()?;
         ensure!(self.cluster.signing_voters() > 0, "no voter has a usable authority");
         Rows::of(&self.cluster.state)?.check_nothing_in_future(self.cluster.now.after(MINUTE))
+    }
+
+    fn reset_time(&mut self) -> CheckResult {
+        self.history.push("reset the time".to_owned());
+        let before = self.cluster.state.time();
+        self.cluster.request(&Principal::Seal, ClusterCommand::RecoverTime(seal_proof(NodeId(1))))?;
+        self.clients.allow_shortening(&self.cluster, before, &self.earlier_faults);
+        self.stats.resets += 1;
+        self.cluster.synchronize()?;
+        self.settle()
+    }
+
+    /// Waits for cluster time to follow the clocks by itself, to within a minute.
+    fn wait_for_time_step(&mut self) -> CheckResult {
+        self.step(CLOCK_STEP_INTERVAL_MIN)?;
+        self.cluster.synchronize()?;
+        self.settle()?;
+        // In a rolling restart, clock errors that are each within the tolerance can add up to more. The cluster reports
+        // that offset until it is reset.
+        if matches!(self.cluster.state.clock_offset(), Some(ClockOffset::Behind(size)) if size <= MINUTE) {
+            self.reset_time()?;
+        }
+        Ok(())
     }
 
     /// Checks that the daily key rotates, and that the state does not grow with time or with faults.

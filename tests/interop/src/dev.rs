@@ -25,7 +25,8 @@ impl DevCluster {
     /// Starts `chancery dev` without its tour, and waits until it is ready.
     pub async fn start() -> Self {
         // There is no fallback, because any other copy of the binary might be outdated.
-        let program = PathBuf::from(std::env::var_os("CHANCERY_BIN").expect("set CHANCERY_BIN, or run `make interop`"));
+        let program = std::env::var_os("CHANCERY_BIN").expect("set CHANCERY_BIN, or run `make test-ignored`");
+        let program = PathBuf::from(program);
         let dir = tempfile::tempdir().expect("failed to create temp dir");
         let mut child = launcher::command(&program)
             .args(["dev", "--no-tour", "--data-dir"])

@@ -4,8 +4,8 @@
 //! The same checks run against an agent backed by an in-process CA (`tests/it/in_process.rs`) and against a real
 //! cluster (`tests/it/dev_cluster.rs`). The latter also runs the Rust client's examples, because users copy them.
 //!
-//! `cargo test` ignores the tests that need other programs. `make interop` installs the packages of `requirements.txt`,
-//! puts them on the `PATH`, and runs all tests.
+//! `cargo test` ignores the tests that need other programs. `make test-ignored` installs the packages of
+//! `requirements.txt`, puts them on the `PATH`, and runs those tests.
 #![allow(
     clippy::expect_used,
     clippy::panic,

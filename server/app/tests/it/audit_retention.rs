@@ -145,7 +145,7 @@ async fn full_logs_refuse_calls_if_configured_but_an_admin_can_still_act() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn node_keeps_the_files_of_young_records_that_another_node_pruned() {
     let (mut cluster, client) = form(1, |_| {}).await;
     encrypt(&cluster, QUIET, 1).await.expect("encrypts");

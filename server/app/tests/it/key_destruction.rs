@@ -72,7 +72,7 @@ async fn destroyed_version_is_refused_and_erased_everywhere() {
 /// Regression test: a partitioned node keeps serving under its lease even after it is removed. A leader elected after
 /// the removal found the node neither in the state nor in the membership, and acknowledged revocations too early.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn new_leader_waits_for_removed_node_lease() {
     const LEASE: Duration = Duration::from_secs(15);
     let mut nodes = Cluster::form_with_lease(3, LEASE).await;

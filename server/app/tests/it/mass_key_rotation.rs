@@ -105,7 +105,7 @@ fn gauge(metrics: &str, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn many_due_keys_each_rotate_once() {
     let (key_count, period) = key_count_and_period();
     let cluster = Cluster::form(3).await;

@@ -188,7 +188,7 @@ async fn agent_prefers_another_node_only_while_it_is_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn node_without_lease_ends_mesh_streams_but_shows_its_status() {
     let lease = types::limits::NODE_LEASE_MIN.to_std();
     let mut nodes = Cluster::form_with_lease(2, lease).await;

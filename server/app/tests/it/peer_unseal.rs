@@ -103,7 +103,7 @@ async fn restarted_voter_is_unsealed_by_peers_when_enabled() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn copied_disk_and_learner_are_denied_root_key() {
     let mut cluster = Cluster::form_with_seal(3, SealKind::Shamir).await;
     set_peer_unseal(&cluster, true).await;

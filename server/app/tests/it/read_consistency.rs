@@ -64,7 +64,7 @@ async fn index_token_gives_read_your_writes() {
 
 /// An isolated node serves stale reads, and reports their maximum age, until its lease expires.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn isolated_node_serves_stale_reads_until_lease_expires() {
     const LEASE: Duration = Duration::from_secs(10);
     let mut cluster = Cluster::form_with_lease(3, LEASE).await;

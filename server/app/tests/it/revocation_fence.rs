@@ -109,7 +109,7 @@ async fn fence_does_not_wait_for_leases_when_all_nodes_are_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn overloaded_nodes_keep_their_leases() {
     let lease = types::limits::NODE_LEASE_MIN.to_std();
     let mut cluster = Cluster::form_with_lease(3, lease).await;
@@ -163,7 +163,7 @@ async fn wait_until_ready_after(cluster: &Cluster, node: usize, earliest: Instan
 
 /// After a follower crashes, a disable is not acknowledged until any lease that the follower may hold has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn dead_node_delays_disable_until_lease_expires() {
     let mut cluster = Cluster::form_with_lease(3, LEASE).await;
     let leader = cluster.leader().await;
@@ -214,7 +214,7 @@ async fn dead_node_delays_disable_until_lease_expires() {
 
 /// When the leader crashes, its successor does not know which leases it granted, and assumes the longest possible.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn new_leader_waits_for_leases_of_predecessor() {
     let mut cluster = Cluster::form_with_lease(3, LEASE).await;
     let client = cluster.client().await;

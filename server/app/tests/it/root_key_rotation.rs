@@ -196,7 +196,7 @@ impl RotationStep {
 /// Kills either the leader, which generates the key, or a follower at each step of the rotation, and restarts it from
 /// its disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn node_killed_at_any_rotation_step_recovers() {
     let mut cluster = Cluster::form(3).await;
     let client = cluster.client().await;

@@ -279,7 +279,7 @@ async fn byte_limit_counts_input_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn isolated_node_uses_only_its_allocated_quota() {
     let mut cluster = Cluster::form(3).await;
     let client = cluster.client().await;

@@ -46,13 +46,13 @@ enum WriteRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn leader_crashes_lose_no_acknowledged_writes() {
     run_crash_rounds(|leader, _| leader).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn random_node_crashes_lose_no_acknowledged_writes() {
     run_crash_rounds(|_, rng| rng.below(3)).await;
 }

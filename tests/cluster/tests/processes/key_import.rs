@@ -91,7 +91,7 @@ async fn assert_imported_versions(client: &Client, key: &str, secrets: &[u32]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn import_applies_once_despite_leader_crashes() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
     let client = cluster.client().await;

@@ -119,7 +119,7 @@ pub(crate) async fn assert_versions_on_all_nodes(cluster: &Cluster, name: &str, 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn rotation_applies_once_despite_leader_crashes() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
     let client = cluster.client().await;
@@ -139,7 +139,7 @@ async fn rotation_applies_once_despite_leader_crashes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn destruction_applies_once_despite_leader_crashes() {
     let mut cluster = Cluster::start(ClusterSpec { short_lease: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;

@@ -71,7 +71,7 @@ async fn logs_and_files_contain_no_secrets() {
 
 /// Grows the log beyond `limits::SNAPSHOT_LOG_BYTES_MIN` to trigger a snapshot, then searches the snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn snapshots_contain_no_secrets() {
     let mut cluster = Cluster::start(ClusterSpec { passphrase: Some(PASSPHRASE), ..ClusterSpec::with_nodes(1) }).await;
     let mut scanner = SecretScanner::default();

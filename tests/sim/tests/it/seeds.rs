@@ -43,7 +43,7 @@ fn invariants_hold_in_long_runs() {
 }
 
 #[test]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 fn many_runs_reach_rare_events() {
     check_short_runs(SEEDS);
     check_long_runs(LONG_SEEDS);

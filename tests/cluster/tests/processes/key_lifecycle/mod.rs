@@ -77,7 +77,7 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::with_cases(short_or_long(1, 4)) })]
 
     #[test]
-    #[ignore = "slow: run by `make test-slow`"]
+    #[ignore = "slow"]
     fn key_versions_survive_crashes_and_retries(
         first in select(&KeyKind::ALL),
         steps in prop::collection::vec(
@@ -90,7 +90,7 @@ proptest! {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn key_changes_apply_once_at_every_crash_point() {
     let mut harness = Harness::start().await;
     harness.apply(harness.model.create(KeyKind::Aes), None).await;

@@ -55,7 +55,7 @@ const ROUND: [Action; 10] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `make test-slow`"]
+#[ignore = "slow"]
 async fn nodes_recover_and_serve_after_random_operations() {
     let seed = env_or_default("CHANCERY_TEST_SEED", DEFAULT_SEED);
     let steps = env_or_default("CHANCERY_TEST_STEPS", short_or_long(1, 4) * ROUND.len() as u64);

@@ -1,10 +1,19 @@
 .PHONY: test-tools test-ignored check-macos deny fix proto programs acceptance baseline bench bench-peers bench-counts bench-detection bench-detector-counts bench-fleet bench-kmip chaos power-cut sim sim-build sim-plants fuzz
 
-# Binaries use the release profile by default. PROFILE=dev reuses the `cargo test` build: it also selects an example, so
-# that libraries get the same features as in that build.
-PROFILE ?= release
+# The profile of the one `chancery` binary that the suites, the faults, the benchmarks and the book use. PROFILE=dev
+# reuses the `cargo test` build. Set CHANCERY_BIN to use an existing binary instead.
+PROFILE ?= dist
 BUILT = $(CURDIR)/target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
-BUILD = cargo build --locked --profile $(PROFILE) $(if $(filter dev,$(PROFILE)),--workspace --example values)
+NODE = $(abspath $(or $(CHANCERY_BIN),$(BUILT)/chancery))
+BENCH = $(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench)
+
+# Every build of a profile selects the same packages, so that cargo enables the same features and compiles each library
+# once. Selecting an example gives the libraries the features of the `cargo test` build.
+BUILD_DEV = cargo build --locked --workspace --example values
+BUILD_OPTIMIZED = cargo build --locked --profile $(PROFILE) --package chancery-cli --package bench --package chaos
+BUILD = $(if $(filter dev,$(PROFILE)),$(BUILD_DEV),$(BUILD_OPTIMIZED))
+BUILD_NODE = $(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
+BUILD_BENCH = $(if $(CHANCERY_BENCH_BIN),,$(BUILD) --bin bench)
 
 # Debian's age has no hybrid recipients. Installs age from conda-forge if micromamba is available, otherwise with Go.
 AGE_VERSION = 1.3.1
@@ -50,7 +59,7 @@ $(TEST_VENV)/installed: tests/interop/requirements.txt
 test-sdks: PROFILE = dev
 test-sdks:
 	$(if $(and $(CHANCERY_BIN),$(CHANCERY_RUST_DRIVER)),,$(BUILD) --bin chancery --example json_driver)
-	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) \
+	CHANCERY_BIN=$(NODE) \
 		CHANCERY_RUST_DRIVER=$(or $(CHANCERY_RUST_DRIVER),$(BUILT)/examples/json_driver) python3 tests/acceptance/sdk_ci.py
 
 # Installs the SDKs' Go modules and Python packages under target/, and Go itself with micromamba if it is missing. Does
@@ -168,7 +177,7 @@ model:
 
 # Builds the chancery, bench and chaos binaries.
 programs:
-	$(BUILD) --package chancery-cli --package bench --package chaos --bins
+	$(BUILD) --bins
 
 # Builds a tarball, a .deb, an OCI image named IMAGE, an SBOM and checksums in DIST_DIR (docs/operate/host.md).
 # Requires Debian or Ubuntu and Python 3. Set CHANCERY_BIN to package an existing binary of this commit.
@@ -186,8 +195,8 @@ MDBOOK_VERSION = 0.5.2
 MDBOOK_PREFIX = $(CURDIR)/target/tools/mdbook-$(MDBOOK_VERSION)
 .PHONY: docs
 docs: $(MDBOOK_PREFIX)/bin/mdbook
-	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
-	CHANCERY_BIN=$(abspath $(or $(CHANCERY_BIN),$(BUILT)/chancery)) $< build docs/book
+	$(BUILD_NODE)
+	CHANCERY_BIN=$(NODE) $< build docs/book
 
 $(MDBOOK_PREFIX)/bin/mdbook:
 	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(MDBOOK_PREFIX) -c conda-forge mdbook=$(MDBOOK_VERSION); } \
@@ -196,17 +205,16 @@ $(MDBOOK_PREFIX)/bin/mdbook:
 # Runs one end-to-end suite on real processes against third-party software (tests/acceptance/README.md). Set
 # CHANCERY_BIN to use an existing binary, CHANCERY_BENCH_BIN for the load generator of `audit` and `soak`, and
 # CHANCERY_RUST_DRIVER for the Rust SDK's driver in `sdk`.
+RUST_DRIVER = $(or $(CHANCERY_RUST_DRIVER),$(CURDIR)/target/debug/examples/json_driver)
+SIGMA_DRIVER = $(or $(CHANCERY_SIGMA_DRIVER),$(CURDIR)/target/debug/examples/match_rules)
 acceptance:
 	@test -f "tests/acceptance/suites/$(SUITE).py" || { echo "set SUITE to one of: $(basename $(notdir $(wildcard tests/acceptance/suites/[a-z]*.py)))" >&2; exit 2; }
-	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
-	$(if $(CHANCERY_BENCH_BIN),,$(if $(filter audit soak,$(SUITE)),$(BUILD) --bin chancery --bin bench))
-	$(if $(CHANCERY_RUST_DRIVER),,$(if $(filter sdk,$(SUITE)),$(BUILD) --package chancery-client --example json_driver))
-	$(if $(CHANCERY_SIGMA_DRIVER),,$(if $(filter sigma,$(SUITE)),$(BUILD) --package chancery-detect --example match_rules))
-	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) CHANCERY_BENCH_BIN=$(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) \
-		CHANCERY_RUST_DRIVER=$(or $(CHANCERY_RUST_DRIVER),$(BUILT)/examples/json_driver) \
-		CHANCERY_SIGMA_DRIVER=$(or $(CHANCERY_SIGMA_DRIVER),$(BUILT)/examples/match_rules) \
-		CHANCERY_PROFILE=$(PROFILE) PYTHONPATH=tests/acceptance \
-		python3 -m unittest --verbose $(ACCEPTANCE_ARGS) suites.$(SUITE)
+	$(BUILD_NODE)
+	$(if $(filter audit soak,$(SUITE)),$(BUILD_BENCH))
+	$(if $(CHANCERY_RUST_DRIVER),,$(if $(filter sdk,$(SUITE)),$(BUILD_DEV) --example json_driver))
+	$(if $(CHANCERY_SIGMA_DRIVER),,$(if $(filter sigma,$(SUITE)),$(BUILD_DEV) --example match_rules))
+	CHANCERY_BIN=$(NODE) CHANCERY_BENCH_BIN=$(BENCH) CHANCERY_RUST_DRIVER=$(RUST_DRIVER) CHANCERY_SIGMA_DRIVER=$(SIGMA_DRIVER) \
+		PYTHONPATH=tests/acceptance python3 -m unittest --verbose $(ACCEPTANCE_ARGS) suites.$(SUITE)
 
 # Records HEAD in tests/baseline/release-X.Y.Z, for the version in Cargo.toml (docs/spec/compatibility.md).
 # Fails if that directory exists, or if there are uncommitted changes, because the baseline names HEAD as its source.
@@ -214,29 +222,30 @@ baseline: PROFILE = dev
 baseline:
 	@git diff --quiet HEAD || { echo "the baseline must match HEAD: commit your changes first" >&2; exit 2; }
 	cargo test --workspace --locked --test it regenerate_recorded_log -- --ignored
-	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
-	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) python3 tests/acceptance/record_baseline.py
+	$(BUILD_NODE)
+	CHANCERY_BIN=$(NODE) python3 tests/acceptance/record_baseline.py
 
 # Runs the benchmarks and reports ratios to a baseline from the same run (docs/BENCHMARKS.md, target/bench.json).
 # BENCH_ARGS=--short makes fewer and shorter runs. BENCH_ARGS=--privacy measures masking, erasure and reports instead.
 # Durable writes are also compared with etcd if it is on the PATH (Debian: etcd-server) or set with ETCD=path.
 ETCD ?= $(shell command -v etcd)
 bench:
-	cargo build --profile dist --locked --package chancery-cli --package bench --bins
-	target/dist/bench $(BENCH_ARGS) $(if $(ETCD),--etcd $(ETCD))
+	$(BUILD_NODE)
+	$(BUILD_BENCH)
+	CHANCERY_BIN=$(NODE) $(BENCH) $(BENCH_ARGS) $(if $(ETCD),--etcd $(ETCD))
 
 # Measures three nodes with 25,000 agents and 250,000 workloads (docs/operate/capacity.md). Needs `ulimit -Hn` of 20000.
 # For another size: FLEET_ARGS="--agents 1000 --entries 10000 --nodes 1". Set CHANCERY_BIN to choose the nodes' binary.
 bench-fleet:
-	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
-	$(if $(CHANCERY_BENCH_BIN),,$(BUILD) --bin bench --package bench)
-	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) $(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) --fleet $(FLEET_ARGS)
+	$(BUILD_NODE)
+	$(BUILD_BENCH)
+	CHANCERY_BIN=$(NODE) $(BENCH) --fleet $(FLEET_ARGS)
 
 # Measures KMIP's Locate and Get with 16 and with 100,000 objects, and against PyKMIP's server (docs/BENCHMARKS.md).
 # For another size: KMIP_ARGS="--objects 10000". Set CHANCERY_BIN to choose the nodes' binary.
 bench-kmip:
-	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
-	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) python3 tests/acceptance/kmip_benchmark.py $(KMIP_ARGS)
+	$(BUILD_NODE)
+	CHANCERY_BIN=$(NODE) python3 tests/acceptance/kmip_benchmark.py $(KMIP_ARGS)
 
 # Compares one node with Vault, and with SPIRE if SPIRE_SERVER_BIN is set. SPIRE_AGENT_BIN adds the agents. Writes the
 # first table and the chart of docs/BENCHMARKS.md, which also describes the variables. Requires Go. Installs Vault under
@@ -245,10 +254,10 @@ VAULT_VERSION = 2.0.1
 VAULT_PREFIX = $(CURDIR)/target/tools/vault-$(VAULT_VERSION)
 VAULT_BIN ?= $(VAULT_PREFIX)/bin/vault
 define RUN_PEERS
-	$(if $(CHANCERY_BIN),,cargo build --locked --profile dist --bin chancery)
+	$(BUILD_NODE)
 	GOMODCACHE=$(CURDIR)/target/acceptance/go/mod GOCACHE=$(CURDIR)/target/acceptance/go/cache CGO_ENABLED=0 \
 		go -C tests/bench/peers build -modcacherw -buildvcs=false -o $(CURDIR)/target/tools/peers
-	target/tools/peers -repository . -chancery $(abspath $(or $(CHANCERY_BIN),target/dist/chancery))
+	target/tools/peers -repository . -chancery $(NODE)
 endef
 bench-peers: $(VAULT_BIN)
 	$(RUN_PEERS) -vault $(abspath $(VAULT_BIN)) $(if $(SPIRE_SERVER_BIN),-spire-server $(abspath $(SPIRE_SERVER_BIN))) \
@@ -290,14 +299,16 @@ bench-detector-counts: $(VALGRIND_PREFIX)/bin/valgrind
 # times as many rounds and adds the long scenarios. Scenarios that this machine cannot run are reported as skipped.
 # To run a subset: CHAOS_ARGS="--only kill --faults 5 --seed 7".
 chaos:
-	$(BUILD) --package chancery-cli --package chaos --bin chancery --bin chaos
-	$(BUILT)/chaos run --rounds $(or $(ROUNDS),0) $(CHAOS_ARGS)
+	$(BUILD_NODE)
+	$(BUILD) --bin chaos
+	CHANCERY_BIN=$(NODE) $(BUILT)/chaos run --rounds $(or $(ROUNDS),0) $(CHAOS_ARGS)
 
 # Simulates power loss: each node runs on a loop-mounted disk that drops unsynced writes. Requires root, loop mounts and
 # strace.
 power-cut:
-	$(BUILD) --package chancery-cli --package chaos --bin chancery --bin chaos
-	$(BUILT)/chaos power-cut $(if $(ROUNDS),--rounds $(ROUNDS)) $(CHAOS_ARGS)
+	$(BUILD_NODE)
+	$(BUILD) --bin chaos
+	CHANCERY_BIN=$(NODE) $(BUILT)/chaos power-cut $(if $(ROUNDS),--rounds $(ROUNDS)) $(CHAOS_ARGS)
 
 # Fuzzes every decoder of untrusted input for FUZZ_S seconds each, guided by coverage (docs/RELIABILITY.md).
 # FUZZ="kms state-proposal" selects targets by prefix, and FUZZ_SEED sets the random seed. Logs and failing inputs are

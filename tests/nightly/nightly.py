@@ -40,7 +40,7 @@ def all_steps(seed):
         "sim-state": f"make sim-state SEED={seed}",
         "sim-raft": f"make sim SEEDS=1000 SEED={seed}",
         "sim-plants": "make sim-plants",
-        "chaos": f"make test-tools programs chaos ROUNDS=3 CHAOS_ARGS='{chaos_args} --other $(BUILT)/chancery'",
+        "chaos": f"make test-tools chaos ROUNDS=3 CHAOS_ARGS='{chaos_args} --other $(NODE)'",
         "power-cut": f"make test-tools power-cut ROUNDS=24 CHAOS_ARGS='{chaos_args}'",
         "fuzz": f"make fuzz FUZZ_SEED={seed}",
         "bench-counts": "make bench-counts",

@@ -131,21 +131,23 @@ def next_version_program():
 
 
 def _build_commit(commit, name="baseline", edits=()):
-    """Builds a commit. Each of `edits` is a file, a text that occurs once in it, and what to insert after that text."""
-    profile = os.environ.get("CHANCERY_PROFILE", "release")
-    directory = TARGET / f"{name}-{commit}-{profile}"
+    """Builds a commit with the dev profile, because an optimized build would take longer than the suite.
+
+    Each of `edits` is a file, a text that occurs once in it, and what to insert after that text.
+    """
+    directory = TARGET / f"{name}-{commit}"
     if not (directory / "chancery").exists():
-        source, built = directory / "source", "debug" if profile == "dev" else profile
+        source = directory / "source"
         shutil.rmtree(directory, ignore_errors=True)
-        (source / "target" / built).mkdir(parents=True)
+        (source / "target/debug").mkdir(parents=True)
         install("git", "archive", "--output", directory / "source.tar", commit, cwd=REPOSITORY)
         # With -m the sources are newer than the copied build, so Cargo rebuilds our crates and reuses the dependencies.
         # A shared target directory would instead leave the baseline's crates in place of the current ones.
         for part in (".fingerprint", "build", "deps"):
-            if (compiled := REPOSITORY / "target" / built / part).exists():
+            if (compiled := REPOSITORY / "target/debug" / part).exists():
                 # Most of `deps` is test programs, which the build does not need.
                 ignore = (lambda _, files: [f for f in files if not f.startswith("lib")]) if part == "deps" else None
-                shutil.copytree(compiled, source / "target" / built / part, ignore=ignore)
+                shutil.copytree(compiled, source / "target/debug" / part, ignore=ignore)
         install("tar", "-xmf", directory / "source.tar", "-C", source)
         for file, text, insertion in edits:
             before, after = (source / file).read_text().split(text)
@@ -153,10 +155,9 @@ def _build_commit(commit, name="baseline", edits=()):
         # The same profiles and selection as in the current build, or Cargo would compile every dependency again.
         old, new = ((root / "Cargo.toml").read_text().partition("\n[profile.") for root in (source, REPOSITORY))
         (source / "Cargo.toml").write_text(old[0] + new[1] + new[2])
-        targets = ["--workspace", "--example", "values"] if profile == "dev" else []
-        build = ["build", "--locked", "--profile", profile, *targets, "--bin", "chancery", "--target-dir", "target"]
-        install("cargo", *build, cwd=source)
-        (source / "target" / built / "chancery").rename(directory / "chancery")
+        build = ["build", "--locked", "--workspace", "--example", "values", "--bin", "chancery"]
+        install("cargo", *build, "--target-dir", "target", cwd=source)
+        (source / "target/debug/chancery").rename(directory / "chancery")
         shutil.rmtree(source)
         (directory / "source.tar").unlink()
     return directory / "chancery"

@@ -1,5 +1,6 @@
 //! Reads the workspace's files for the checks, and parses the Rust ones.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -74,6 +75,22 @@ pub fn text_files(root: &Path, extensions: &[&str]) -> io::Result<Vec<TextFile>>
 pub fn rust_files(root: &Path) -> Result<Vec<RustFile>, String> {
     let files = text_files(root, &["rs"]).map_err(|e| e.to_string())?;
     files.iter().filter(|p| !is_generated(p)).map(|p| RustFile::parse(&p.path, &p.text)).collect()
+}
+
+/// Returns the names of the directories in `dir`, without hidden ones and build output.
+///
+/// # Errors
+/// Fails if the directory cannot be read.
+pub fn subdirectories(dir: &Path) -> io::Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        let name = relative(dir, &path);
+        if path.is_dir() && !is_skipped(&name) {
+            names.insert(name);
+        }
+    }
+    Ok(names)
 }
 
 /// Returns whether the file is generated code.

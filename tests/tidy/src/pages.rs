@@ -1,5 +1,5 @@
-//! Documentation checks: links and mentioned documents exist, and each invariant in docs/invariants.md lists
-//! existing tests or says "Not yet".
+//! Documentation checks: links and mentioned documents exist, each invariant in docs/invariants.md lists existing
+//! tests or says "Not yet", and tests/README.md lists every folder of tests.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -67,6 +67,15 @@ pub fn check_invariants(page: &str, tests: &BTreeSet<String>) -> Vec<String> {
         }
     }
     violations
+}
+
+/// Reports each of `folders` that has no row in the table of tests/README.md, and each row that has no folder.
+pub fn check_test_folders(page: &str, folders: &BTreeSet<String>) -> Vec<String> {
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
+    let listed: BTreeSet<String> = rows.map(|(folder, _)| folder.to_owned()).collect();
+    let missing = folders.difference(&listed).map(|folder| format!("tests/README.md: add a row for `{folder}`"));
+    let stale = listed.difference(folders).map(|folder| format!("tests/README.md: `{folder}` does not exist"));
+    missing.chain(stale).collect()
 }
 
 /// Returns the line number and target of each `[text](target)` outside code.
@@ -163,5 +172,18 @@ mod tests {
         assert_eq!(check("- `replicas_agree`\n- `no_such_test`").len(), 1);
         assert_eq!(check("No tests.").len(), 1);
         assert_eq!(check_invariants("", &tests).len(), INVARIANT_COUNT);
+    }
+
+    #[test]
+    fn unlisted_and_removed_test_folders_are_reported() {
+        let folders = BTreeSet::from(["fuzz".to_owned(), "sim".to_owned()]);
+        for (text, expected) in [
+            ("| Folder | Purpose |\n|---|---|\n| `fuzz` | A |\n| `sim` | B |", 0),
+            ("| `fuzz` | Unlike `sim` |", 1),
+            ("| `fuzz` | A |\n| `sim` | B |\n| `removed` | C |", 1),
+        ] {
+            let violations = check_test_folders(text, &folders);
+            assert_eq!(violations.len(), expected, "{text}: {violations:?}");
+        }
     }
 }

@@ -149,6 +149,13 @@ fn invariants_name_tests_that_exist() {
     ));
 }
 
+#[test]
+fn every_test_folder_is_described() {
+    let page = files::read(&root(), "tests/README.md").unwrap();
+    let folders = files::subdirectories(&root().join("tests")).unwrap();
+    assert_no_violations(pages::check_test_folders(&page, &folders));
+}
+
 /// Collects the names of test functions.
 #[derive(Default)]
 struct TestNames {

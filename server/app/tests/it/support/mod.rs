@@ -187,6 +187,13 @@ impl Cluster {
             // Join one node at a time, so that node IDs match the directory names.
             cluster.wait_for_voters(&client, index + 1).await;
         }
+        // A node can become a voter before its first lease. Until then, it serves no keys and no fence waits for it.
+        for index in 1..size {
+            wait_until("the node's first lease", || async {
+                cluster.metrics(index).await.contains("chancery_node_lease 1")
+            })
+            .await;
+        }
         cluster
     }
 

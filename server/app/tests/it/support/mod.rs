@@ -573,12 +573,15 @@ impl Cluster {
         }
     }
 
-    /// Waits until there is a leader, and returns its index.
+    /// Waits until there is a leader that reports itself as such, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
         let (client, leader) = (self.client().await, std::sync::OnceLock::new());
         wait_until("a leader", || async {
             let status = client.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
-            status.leader != 0 && leader.set(status.leader).is_ok()
+            // The responding node names the previous leader until it hears from the next one.
+            let is_leader =
+                |node: &wire::NodeStatus| node.node == status.leader && node.role() == wire::NodeRole::Leader;
+            status.nodes.iter().any(is_leader) && leader.set(status.leader).is_ok()
         })
         .await;
         usize::try_from(leader.into_inner().expect("is set")).expect("small") - 1

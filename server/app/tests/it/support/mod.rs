@@ -245,7 +245,7 @@ impl Cluster {
     /// Returns whether a new client that pins [`Self::key_hash`] can connect to a node.
     pub(crate) async fn accepts_pin(&self, index: usize) -> bool {
         let config = ClientConfig {
-            timeout: Duration::from_secs(3),
+            timeout: WAIT_TIMEOUT,
             ..ClientConfig::new(vec![self.api_endpoint(index).0], self.operator.clone(), self.cluster_key_hash)
         };
         Client::connect(config).await.is_ok()

@@ -709,14 +709,13 @@ impl Cluster {
         .await;
     }
 
-    /// Stops all nodes and deletes their directories.
+    /// Stops all nodes and deletes their directories, except for files that a leftover thread creates meanwhile.
     pub(crate) async fn stop_all(mut self) {
         for index in 0..self.nodes.len() {
             if self.nodes[index].running.is_some() {
                 self.stop(index).await;
             }
         }
-        self.temp_dir.close().expect("removes");
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::keys::{create_key, decrypt_request, rotate};
-use crate::support::{Cluster, clear_waiting_period, wait_until};
+use crate::support::{Cluster, ClusterOptions, LONG_ELECTION_TIMEOUT, clear_waiting_period, wait_until};
 use chancery_client::Client;
 use crypto::recipients::Identity;
 use proto::cluster::v1 as wire;
@@ -95,7 +95,13 @@ async fn node_without_quorum_can_be_backed_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn leader_writes_the_backup_that_every_node_lists() {
     let (identity, dir) = (Identity::generate(), tempfile::tempdir().expect("create temp dir"));
-    let cluster = Cluster::form_with_backups(2, backup_settings(&identity, Some(dir.path().to_owned()))).await;
+    let options = ClusterOptions {
+        size: 2,
+        backup: backup_settings(&identity, Some(dir.path().to_owned())),
+        election_timeout: Some(LONG_ELECTION_TIMEOUT),
+        ..ClusterOptions::default()
+    };
+    let cluster = Cluster::form_with_options(options).await;
     let client = cluster.node_client(1).await;
     let list = || async { client.backups().list(wire::ListBackupsRequest::default()).await.expect("lists") };
     wait_until("the first backup", || async { !list().await.backups.is_empty() }).await;

@@ -23,7 +23,7 @@ use crate::root_key_rotation::{rotate_root_key, wait_for_active_epoch};
 use crate::support::destination::{Destination, Files, read_files, write_files};
 use crate::support::json_client::{JsonClient, assert_contains};
 use crate::support::keys::{create_key, create_key_with, decrypt_request, disable, encrypt, get_key, rotate};
-use crate::support::{Cluster, now, reason, wait_until};
+use crate::support::{Cluster, ClusterOptions, LONG_ELECTION_TIMEOUT, now, reason, wait_until};
 
 const PARENT: &str = "namespaces/default";
 const ORDERS: &str = "namespaces/default/keys/orders";
@@ -34,7 +34,8 @@ const PENDING: Option<Reason> = Some(Reason::ProtectionPending);
 
 /// Forms a one-node cluster with the keys `orders` and `retired`, which its first backup lacks.
 async fn start(backup: BackupSettings) -> (Cluster, Client) {
-    let cluster = Cluster::form_with_backups(1, backup).await;
+    let options = ClusterOptions { backup, election_timeout: Some(LONG_ELECTION_TIMEOUT), ..ClusterOptions::default() };
+    let cluster = Cluster::form_with_options(options).await;
     let client = cluster.client().await;
     let backups = async || client.backups().list(Default::default()).await.expect("lists").backups;
     wait_until("the first backup", async || !backups().await.is_empty()).await;

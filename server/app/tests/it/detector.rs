@@ -12,7 +12,7 @@ use proto::security::v1 as wire;
 
 use crate::key_aliases::enroll_operator;
 use crate::registration_entries::{enroll_agent, entry};
-use crate::support::{Cluster, wait_until_every};
+use crate::support::{Cluster, ClusterOptions, wait_until_every};
 
 const NAMESPACE: &str = "namespaces/default";
 
@@ -67,7 +67,10 @@ async fn evaluated(cluster: &Cluster, except: usize) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn findings_and_counts_survive_the_loss_of_the_leader() {
-    let mut cluster = Cluster::form(3).await;
+    // The leader must keep its role through a stall, but the test also waits for a failover.
+    let election_timeout = Some(Duration::from_secs(3));
+    let options = ClusterOptions { size: 3, election_timeout, ..ClusterOptions::default() };
+    let mut cluster = Cluster::form_with_options(options).await;
     let leader = cluster.leader().await;
     // All calls go to a follower, because a killed node's newest records are not available.
     let follower = (leader + 1) % 3;

@@ -15,7 +15,7 @@ const PARENT: &str = "namespaces/default";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn dry_run_validates_without_side_effects() {
-    let nodes = Cluster::form(3).await;
+    let nodes = Cluster::form_with_stable_leader(3).await;
     let client = nodes.client().await;
     let (tokens, roles, members) = (client.cluster(), client.operators(), client.cluster());
     let request = cluster::CreateJoinTokenRequest {

@@ -87,7 +87,7 @@ async fn alias_update_is_visible_on_every_node() {
 /// acknowledged until its lease expires.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn alias_update_waits_for_unreachable_node() {
-    let mut cluster = Cluster::form(3).await;
+    let mut cluster = Cluster::form_with_stable_leader(3).await;
     let leader = cluster.leader().await;
     let client = cluster.node_client(leader).await;
     let blue = create_key_with(&client, "blue", Algorithm::Aes256Gcm).await;

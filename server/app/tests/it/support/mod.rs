@@ -34,6 +34,9 @@ use self::node::Node;
 /// The deadline of every wait, and of every call that is expected to succeed. It only ends a test that hangs, so it is
 /// far longer than anything takes on a busy machine.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+/// The longest election timeout that a node can be configured with. Use it if a test needs the leader to stay the same:
+/// with the default, a stall of two seconds starts an election. Leadership transfers are not slower, but failovers are.
+pub(crate) const LONG_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Passphrase of every node that uses the passphrase seal.
 pub(crate) const PASSPHRASE: &[u8] = b"correct horse battery staple";
 
@@ -57,6 +60,8 @@ pub(crate) struct ClusterOptions {
     pub(crate) configure_audit: fn(&mut AuditConfig),
     /// Duration of node leases, if shorter than the default.
     pub(crate) lease: Option<Duration>,
+    /// Election timeout of every node, if not the default.
+    pub(crate) election_timeout: Option<Duration>,
 }
 
 impl Default for ClusterOptions {
@@ -76,6 +81,7 @@ impl Default for ClusterOptions {
             limits: LimitValues::new(),
             configure_audit: |_| {},
             lease: None,
+            election_timeout: None,
         }
     }
 }
@@ -115,6 +121,12 @@ impl Cluster {
         Self::form_with_options(ClusterOptions { size, lease: Some(lease), ..ClusterOptions::default() }).await
     }
 
+    /// Forms a cluster of `size` voters with [`LONG_ELECTION_TIMEOUT`].
+    pub(crate) async fn form_with_stable_leader(size: usize) -> Self {
+        let election_timeout = Some(LONG_ELECTION_TIMEOUT);
+        Self::form_with_options(ClusterOptions { size, election_timeout, ..ClusterOptions::default() }).await
+    }
+
     /// Forms a cluster with the given options.
     pub(crate) async fn form_with_options(options: ClusterOptions) -> Self {
         Self::bootstrap(tempfile::tempdir().expect("create temp dir"), options).await
@@ -140,6 +152,7 @@ impl Cluster {
             limits,
             configure_audit,
             lease,
+            election_timeout,
         } = options;
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/root", now()).expect("build client identity");
@@ -154,6 +167,7 @@ impl Cluster {
             node.acme = acme.clone();
             node.limits = limits.clone();
             node.configure_audit = configure_audit;
+            node.election_timeout = election_timeout;
             node
         };
         let nodes = (1..=size).map(node).collect();
@@ -286,6 +300,7 @@ impl Cluster {
         let index = self.nodes.len();
         let mut node = Node::new(self.temp_dir.path().join(format!("node-{}", index + 1)), seal);
         node.backup = self.nodes[0].backup.clone();
+        node.election_timeout = self.nodes[0].election_timeout;
         configure(&mut node);
         node.start(Some(create_join_token(&client).await));
         self.nodes.push(node);

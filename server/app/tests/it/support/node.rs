@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, LazyLock, Once, OnceLock};
+use std::time::Duration;
 
 use server::Config;
 use server::config::{ArchiveSettings, AuditConfig, BackupSettings, SealKind, Settings, SinkSettings, WebSettings};
@@ -27,6 +28,7 @@ pub(super) struct Node {
     pub(super) acme: server::config::AcmeSettings,
     pub(super) limits: LimitValues,
     pub(super) configure_audit: fn(&mut AuditConfig),
+    pub(super) election_timeout: Option<Duration>,
     /// Whether the node joins as a learner.
     pub(super) learner: bool,
     pub(super) versions: state::SupportedVersions,
@@ -66,6 +68,7 @@ impl Node {
             acme: Default::default(),
             limits: LimitValues::new(),
             configure_audit: |_| {},
+            election_timeout: None,
             learner: false,
             versions: state::SupportedVersions::CURRENT,
             peer_ip,
@@ -113,6 +116,9 @@ impl Node {
         resolved.drain_period = 2 * super::WAIT_TIMEOUT;
         // A slow sync on a busy machine must not count as a hung disk, which refuses calls and moves the leader.
         resolved.raft.disk_timeout = super::WAIT_TIMEOUT;
+        if let Some(timeout) = self.election_timeout {
+            resolved.raft.election_timeout = timeout;
+        }
         resolved.limits.extend(self.limits.clone());
         (self.configure_audit)(&mut resolved.audit);
         Config { join_as_learner: self.learner, versions: self.versions, ..resolved }

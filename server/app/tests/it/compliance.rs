@@ -125,6 +125,8 @@ async fn broken_control_raises_a_finding_unless_it_is_excepted() {
     assert_eq!((&failure["status"], &failure["evidence"][0]["resource"]), (&json!("fail"), &json!(KEY)));
     assert_eq!(failure["clauses"][0]["framework"], "pci-dss");
     wait_for_status(&cluster, "fail").await;
+    // The leader commits the finding after the status.
+    wait_until("the finding", || async { !findings(&admin).await.is_empty() }).await;
     let raised = findings(&admin).await;
     assert!(raised.len() == 1 && raised[0]["summary"].to_string().contains(KEY), "{raised:?}");
     assert_eq!(raised[0]["rule"], "rules/compliance");

@@ -282,6 +282,8 @@ async fn export_requires_exportable_key_and_wraps_to_recipient() {
         .expect("rotates");
     let nodes = [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await];
     for node in &nodes {
+        // A rotation is not fenced, so a follower could still export the previous primary version.
+        let node = node.with_min_index(client.last_index().expect("a write should return an index token"));
         let response = node.keys().export_version(export("leaves", 1)).await.expect("exports");
         assert_eq!(
             (response.version, response.format(), &response.check_value),

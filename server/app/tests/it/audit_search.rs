@@ -53,6 +53,8 @@ async fn one_node_searches_and_resumes_all_logs() {
     }
     assert!(change.source.starts_with("127."), "{change:?}");
 
+    // A tail waits only a second for copies, so first make sure that the leader has every record.
+    assert_search(node(leader), &search, is_complete).await;
     // A cursor from the middle of the newest records resumes on another node.
     let newest = read_tail(node(leader), TailRequest { limit: 4, follow: false, ..follow.clone() }).await;
     let (oldest, rest) = newest.split_first().expect("should have messages");

@@ -45,7 +45,9 @@ async fn expire_only_admin(cluster: &Cluster) {
         ttl,
         ..Default::default()
     };
-    client.operators().enroll(enroll).await.expect("shorten enrollment TTL");
+    // If the change takes more than a second to propagate, the client's retry has an expired credential.
+    let shortened = client.operators().enroll(enroll).await.map(drop).map_err(|error| error.reason());
+    assert!(matches!(shortened, Ok(()) | Err(Some(Reason::CredentialRejected))), "{shortened:?}");
     wait_until("the last admin to expire", || async {
         let listed = client.operators().list(wire::ListOperatorsRequest::default()).await;
         listed.is_err_and(|error| error.reason() == Some(Reason::CredentialRejected))
@@ -117,12 +119,14 @@ async fn shamir_shares_recover_admin() {
     client.namespaces().create(create).await.expect("creates");
 
     let search = audit::SearchRequest { resource: "operators/rescue".into(), page_size: 100, ..Default::default() };
-    let mut records = Vec::new();
-    wait_until("the audit records", || async {
-        client.audit().search(search.clone()).await.is_ok_and(|page| page.records.len() >= 2)
+    // Hedging could send the two searches to different nodes.
+    let client = client.for_address(&cluster.api_endpoint(1).0).expect("is a node");
+    wait_until("the audit record of the recovery", || async {
+        let page = client.audit().search(search.clone()).await;
+        page.is_ok_and(|page| page.records.iter().any(|record| record.principal == "seal"))
     })
     .await;
-    records.extend(client.audit().search(search).await.expect("searches").records);
+    let records = client.audit().search(search).await.expect("searches").records;
     let recovered: Vec<_> = records.iter().filter(|record| record.principal == "seal").collect();
     assert!(!recovered.is_empty(), "{records:?}");
     assert!(format!("{recovered:?}").contains("shamir, shares 2, 3, 4"), "{recovered:?}");

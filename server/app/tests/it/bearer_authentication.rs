@@ -164,10 +164,14 @@ async fn login_works_on_every_node_until_logout() {
         let records = client.audit().search(search).await.expect("searches").records;
         records.iter().map(|record| String::from_utf8_lossy(&record.leaf).into_owned()).collect::<String>()
     };
-    wait_until("the cause to be audited", || async { leaves().await.contains(r#""cause":{"text":"revoked"}"#) }).await;
-    let leaves = leaves().await;
-    assert!(leaves.contains(r#""credential":"login:"#) && leaves.contains(r#""credential":"token:"#), "{leaves}");
-    assert!(!leaves.contains(&login[login.len() - 64..]), "the secret should not be audited");
+    wait_until("the cause and both credentials to be audited", || async {
+        let leaves = leaves().await;
+        assert!(!leaves.contains(&login[login.len() - 64..]), "the secret should not be audited");
+        [r#""cause":{"text":"revoked"}"#, r#""credential":"login:"#, r#""credential":"token:"#]
+            .iter()
+            .all(|text| leaves.contains(text))
+    })
+    .await;
     nodes.stop_all().await;
 }
 

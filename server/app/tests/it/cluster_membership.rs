@@ -61,10 +61,23 @@ async fn cluster_keeps_serving_after_losing_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn drain_completes_and_is_audited_after_disconnect() {
     let cluster = Cluster::form(3).await;
-    let client = cluster.client().await;
-    let status = async || client.cluster().status(wire::GetStatusRequest {}).await.expect("should respond");
     for _ in 0..4 {
         let leader = cluster.leader().await;
+        // Another node could still name the leader of the previous round.
+        let client = cluster.node_client(leader).await;
+        let status = async || client.cluster().status(wire::GetStatusRequest {}).await.expect("should respond");
+        let log = format!("node-{}", leader + 1);
+        let audited_drains = async || {
+            let search = audit::SearchRequest {
+                action: "ClusterService.DrainNode".into(),
+                outcome: "allow".into(),
+                page_size: 1_000,
+                ..Default::default()
+            };
+            let records = client.audit().search(search).await.expect("searches").records;
+            records.iter().filter(|record| record.log == log && record.detail["undo"] == "0").count()
+        };
+        let earlier_drains = audited_drains().await;
         let node = cluster.channel(leader);
         node.unary(wire::WhoAmIRequest {}).await.expect("connect to the leader");
         let drain = wire::DrainNodeRequest { node: leader as u64 + 1, ..Default::default() };
@@ -79,13 +92,10 @@ async fn drain_completes_and_is_audited_after_disconnect() {
         })
         .await;
         // Undo repeatedly, because a drain call whose caller timed out keeps running and may drain the node again.
-        let node_client = cluster.client_with_cached_trust(leader).await;
         wait_until("the audit record of the drain", || async {
             let undo = wire::DrainNodeRequest { undo: true, ..drain };
             node.unary(undo).await.expect("undo drain");
-            let search = audit::SearchRequest { outcome: "allow".into(), page_size: 1_000, ..Default::default() };
-            let records = node_client.audit().search(search).await.map(|page| page.records).unwrap_or_default();
-            records.iter().any(|record| record.action == "ClusterService.DrainNode" && record.detail["undo"] == "0")
+            audited_drains().await > earlier_drains
         })
         .await;
     }

@@ -12,7 +12,7 @@ use proto::audit::v1 as audit;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
-use types::Reason;
+use types::{NodeId, Reason};
 
 async fn create_key_and_encrypt(client: &Client, id: &str) -> (String, kms::DecryptRequest) {
     let name = create_key(client, id).await;
@@ -127,11 +127,19 @@ async fn new_leader_waits_for_removed_node_lease() {
     wait_until("the leader to record the lease expiry", is_expiry_recorded).await;
     let transfer = cluster::TransferLeaderRequest { node: node_id(leader), ..Default::default() };
     wait_until("leadership to move back", || async { client.cluster().transfer_leader(transfer).await.is_ok() }).await;
-    let started = Instant::now();
     let enable = kms::EnableKeyRequest { name: name.clone(), ..Default::default() };
     client.keys().enable(enable).await.expect("enables");
-    client.keys().disable(disable_request(&name, 0)).await.expect("disables");
-    assert!(started.elapsed() < LEASE * 2 / 3, "took {:?}", started.elapsed());
+    let service = nodes.channel(leader);
+    let request =
+        kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..disable_request(&name, 0) };
+    let removed_name = NodeId(node_id(removed)).to_string();
+    wait_until("the revocation to be acknowledged", || async {
+        let Err(status) = service.unary(request.clone()).await else { return true };
+        // A pending fence names the nodes that it waits for.
+        assert!(!status.message().contains(&removed_name), "{status}");
+        false
+    })
+    .await;
     nodes.stop_all().await;
 }
 

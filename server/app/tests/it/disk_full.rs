@@ -6,9 +6,10 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Instant;
 
 use crate::support::keys::{create_request, encrypt_request};
-use crate::support::{Cluster, reason, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, reason, wait_until};
 use chancery_client::Client;
 use proto::kms::v1 as kms;
 use server::config::SealKind;
@@ -91,9 +92,12 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
     // With no free space, audit records use the reserve. Keys stop working while an admin can still revoke access.
     disk.fill_until_free(0);
     let mut served = 0;
+    let started = Instant::now();
     let refusal_reason = loop {
         match encrypt(&short_deadline, "orders").await {
             Ok(()) => served += 1,
+            // A slow call has missed the short deadline.
+            Err(None) if started.elapsed() < WAIT_TIMEOUT => {}
             Err(reason) => break reason,
         }
         assert!(served < 100_000, "the reserve should run low");
@@ -106,8 +110,13 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
     // When the admins' part is used up too, the node gives up its lease.
     let get = kms::GetKeyRequest { name: "namespaces/default/keys/orders".into() };
     disk.fill_until_free(0);
-    while short_deadline.keys().get(get.clone()).await.is_ok() {
-        served += 1;
+    let started = Instant::now();
+    loop {
+        match reason(short_deadline.keys().get(get.clone()).await) {
+            Ok(()) => served += 1,
+            Err(None) if started.elapsed() < WAIT_TIMEOUT => {}
+            Err(_) => break,
+        }
         assert!(served < 100_000, "the reserve should run out");
         if served % 500 == 0 {
             // Refill space that the search index and others have freed, so that audit records cannot use it.

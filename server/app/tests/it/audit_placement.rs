@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use chancery_client::{Client, IndexToken};
+use chancery_client::{Client, Error, IndexToken};
 use proto::audit::v1 as wire;
 use proto::cluster::v1 as cluster;
 use proto::compliance::v1 as compliance;
+use proto::rpc::RpcChannel as _;
 use types::Reason;
 
 use crate::audit_search::{create_key, next_message};
@@ -101,11 +102,10 @@ async fn learner_without_copies_relays_and_copies_move_at_a_promotion() {
     wait_until("the spare copies to be deleted", async || has_only_its_own(&nodes, 2)).await;
 
     // Without a holder, a learner must not answer from its own log alone.
-    let learner = nodes.short_deadline_node_client(2).await;
     for index in [0, 1, 3] {
         nodes.kill(index).await;
     }
-    let search = learner.audit().search(wire::SearchRequest::default()).await;
-    assert_eq!(reason(search), Err(Some(Reason::NodeNotReady)));
+    let refused = nodes.channel(2).unary(wire::SearchRequest::default()).await.expect_err("has no copies");
+    assert_eq!(Error::from_status(&refused).reason(), Some(Reason::NodeNotReady), "{refused}");
     nodes.kill(2).await;
 }

@@ -115,18 +115,20 @@ async fn restore_gives_the_exact_state_and_supersedes_the_old_node() {
     old.stop(0).await;
 
     let files = read_files(&destination.dir());
+    let (slot, config) = Cluster::reserve_slot(destination.settings());
+    let options = |force| RestoreOptions {
+        force,
+        ..restore_options(config.clone(), None, destination.identities(), old.key_hash())
+    };
+    // This holds for only a minute after the last segment, so it comes before the slow checks.
+    assert!(matches!(restore(options(false)).await, Err(BackupError::StillRunning { .. })));
+
     let DrillReport { replay, versions, subjects, issuer_keys, .. } = drill(&old, &destination, destination.dir());
     assert_eq!((replay.quarantine, replay.keys, versions, subjects, issuer_keys), (None, 3, 4, 1, 1), "{replay:?}");
     check_damaged_segments(&old, &destination);
     check_point_in_time(&old, &destination, early).await;
     assert!(read_files(&destination.dir()) == files, "a drill or a restore elsewhere changed the destination");
 
-    let (slot, config) = Cluster::reserve_slot(destination.settings());
-    let options = |force| RestoreOptions {
-        force,
-        ..restore_options(config.clone(), None, destination.identities(), old.key_hash())
-    };
-    assert!(matches!(restore(options(false)).await, Err(BackupError::StillRunning { .. })));
     let junk = write_junk(&destination);
     let error = restore(options(true)).await.expect_err("a marker after the junk would not stop the old cluster");
     assert!(error.to_string().contains("999.chylog"), "{error}");

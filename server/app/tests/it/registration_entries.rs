@@ -61,12 +61,26 @@ impl AgentWatch {
     async fn open(agent: &Client) -> Self {
         let stream = agent.agents().watch(ca::WatchRequest::default()).await.expect("opens");
         let mut watch = Self { stream, bundle: ca::Bundle::default(), entries: BTreeMap::new() };
-        assert!(!watch.next().await, "the first update should be a full snapshot");
+        assert!(!watch.apply_next().await, "the first update should be a full snapshot");
         watch
     }
 
+    /// Applies updates until `condition` holds. Returns whether all of them were deltas.
+    ///
+    /// The next update may not be the one that the test caused, because a new cluster still changes its bundle.
+    async fn apply_until(&mut self, condition: impl Fn(&Self) -> bool) -> bool {
+        let apply = async {
+            let mut are_deltas = true;
+            while !condition(&*self) {
+                are_deltas &= self.apply_next().await;
+            }
+            are_deltas
+        };
+        tokio::time::timeout(WAIT_TIMEOUT, apply).await.expect("the update should arrive in time")
+    }
+
     /// Receives and applies the next update. Returns `true` for a delta and `false` for a full snapshot.
-    async fn next(&mut self) -> bool {
+    async fn apply_next(&mut self) -> bool {
         let mut is_first = true;
         loop {
             let part =
@@ -115,7 +129,7 @@ async fn agent_receives_only_entries_of_allowed_namespaces() {
     let mut watch = AgentWatch::open(&agent).await;
     assert_eq!(watch.entries.len(), 1_100);
     entries.create(entry("pay", "one-more", vec!["unix:uid:1".to_owned()])).await.expect("registers");
-    assert!(watch.next().await, "the update should be a delta");
+    assert!(watch.apply_until(|watch| watch.entries.len() != 1_100).await, "the update should be a delta");
     assert_eq!(watch.entries.len(), 1_101);
 
     let narrower = cluster::UpdateNamespaceRequest {
@@ -128,9 +142,11 @@ async fn agent_receives_only_entries_of_allowed_namespaces() {
         ..Default::default()
     };
     client.namespaces().update(narrower).await.expect("update should succeed");
-    assert!(!watch.next().await);
+    let has_selector = |selectors: &Vec<String>| selectors.iter().any(|item| item == "unix:gid:4001");
+    let is_delta = watch.apply_until(|watch| watch.entries.values().any(has_selector)).await;
+    assert!(!is_delta, "the update should be a full snapshot");
     assert_eq!(watch.entries.len(), 1_101);
-    assert!(watch.entries.values().all(|selectors| selectors.iter().any(|item| item == "unix:gid:4001")));
+    assert!(watch.entries.values().all(has_selector));
 
     let binding = cluster::Binding {
         principal: "agents/edge".to_owned(),
@@ -140,7 +156,7 @@ async fn agent_receives_only_entries_of_allowed_namespaces() {
     };
     let revoke = cluster::RevokeRoleRequest { binding: Some(binding), ..Default::default() };
     client.operators().revoke_role(revoke).await.expect("revoke_role should succeed");
-    watch.next().await;
+    watch.apply_until(|watch| watch.entries.len() != 1_101).await;
     assert_eq!(watch.entries.len(), 0);
     let csr = ::ca::certificate_request(&P256Signer::generate()).expect("build CSR");
     let request = ca::IssueX509SvidRequest { entry: "namespaces/pay/entries/n1".to_owned(), csr, ..Default::default() };
@@ -189,9 +205,7 @@ async fn entry_update_honors_mask_and_expiry() {
     })
     .await;
     // The entry is removed from the agent when it expires.
-    while !watch.entries.is_empty() {
-        watch.next().await;
-    }
+    watch.apply_until(|watch| watch.entries.is_empty()).await;
     let expired = entries
         .get(ca::GetEntryRequest { name: created.name.clone() })
         .await
@@ -261,9 +275,7 @@ async fn entry_batch_is_atomic() {
     let written = entries.batch_write(batch(create_request("db", 5))).await.expect("batch should succeed").entries;
     let names = ["web", "api", "db"].map(|name| format!("namespaces/default/entries/{name}"));
     assert_eq!(written.iter().map(|entry| &entry.name).collect::<Vec<_>>(), names.iter().collect::<Vec<_>>());
-    while watch.entries.contains_key(&old.name) {
-        watch.next().await;
-    }
+    watch.apply_until(|watch| !watch.entries.contains_key(&old.name)).await;
     let expected: BTreeMap<_, _> = written.into_iter().map(|entry| (entry.name, entry.selectors)).collect();
     assert_eq!(watch.entries, expected, "the agent should see the whole batch at once");
     nodes.stop_all().await;
@@ -350,9 +362,7 @@ async fn tainted_authority_stops_signing_and_is_removed() {
     let tainted = client.authorities().taint(taint(false)).await.expect("tainted");
     assert_eq!((tainted.state(), tainted.pending_agents), (S::Tainted, vec!["agents/edge".to_owned()]));
     assert_eq!(reason(client.authorities().taint(taint(false)).await), Err(Some(Reason::PreconditionFailed)));
-    while watch.bundle.tainted_x509_authorities.is_empty() {
-        watch.next().await;
-    }
+    watch.apply_until(|watch| !watch.bundle.tainted_x509_authorities.is_empty()).await;
     acknowledge(watch.bundle.sequence, true).await;
 
     // The standby authority signs as soon as every agent has acknowledged its root, even though that root has been in
@@ -371,9 +381,7 @@ async fn tainted_authority_stops_signing_and_is_removed() {
     );
     acknowledge(watch.bundle.sequence, false).await;
     wait_until("the tainted root to be removed", async || find_in_state(S::Tainted).await.is_none()).await;
-    while !watch.bundle.tainted_x509_authorities.is_empty() {
-        watch.next().await;
-    }
+    watch.apply_until(|watch| watch.bundle.tainted_x509_authorities.is_empty()).await;
     nodes.stop_all().await;
 }
 

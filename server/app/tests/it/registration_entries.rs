@@ -353,6 +353,7 @@ async fn tainted_authority_stops_signing_and_is_removed() {
         let records = client.audit().search(search).await.expect("searches").records;
         records.iter().filter(|record| record.action == "AgentService.AckBundle").count()
     };
+    wait_until("the record of the acknowledgment", async || recorded_acks().await > 0).await;
     let before = recorded_acks().await;
     acknowledge(watch.bundle.sequence, false).await;
     acknowledge(0, true).await;

@@ -129,10 +129,15 @@ async fn subject_is_created_held_erased_and_created_again() {
 
     // The audit logs find the subject by its name, and no file has its ID.
     let search = SearchRequest { resource: name.clone(), page_size: 1_000, ..Default::default() };
-    let records = first.audit().search(search).await.expect("searches").records;
-    for action in ["EncryptForSubject", "DecryptForSubject", "CreateHold", "EraseSubjects", "GetErasureReceipt"] {
-        assert!(records.iter().any(|record| record.action.ends_with(action)), "{action}: {records:?}");
-    }
+    let find_records = async || first.audit().search(search.clone()).await.expect("searches").records;
+    wait_until("a record of each action", || async {
+        let records = find_records().await;
+        ["EncryptForSubject", "DecryptForSubject", "CreateHold", "EraseSubjects", "GetErasureReceipt"]
+            .into_iter()
+            .all(|action| records.iter().any(|record| record.action.ends_with(action)))
+    })
+    .await;
+    let records = find_records().await;
     assert!(records.iter().all(|record| !record.action.contains("Namespace")), "{records:?}");
     assert!(!format!("{records:?}").contains(ANN));
     let dir = cluster.dir(leader);

@@ -74,15 +74,17 @@ async fn flood_until_limited(client: &JsonClient, namespace: &'static str) -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn slow_policies_limit_only_the_tenant_that_evaluates_them() {
     let (cluster, admin) = set_up().await;
-    let statement = |number| {
-        format!(
-            r#"forbid (principal, action == Action::"Encrypt", resource) when {{
-            context.encryption_context.hasTag("id") && context.encryption_context.getTag("id") == "{number}" }};"#
-        )
+    // Each statement takes long to validate, so a few long ones make decisions slow at the lowest cost.
+    let condition = |number: usize| {
+        format!(r#"context.encryption_context.hasTag("id") && context.encryption_context.getTag("id") == "{number}""#)
     };
-    // On a busy machine, validating all 300 statements in one call can exceed its deadline.
-    for part in 0..5 {
-        let slow: String = (60 * part..60 * (part + 1)).map(statement).collect();
+    let statement = |number: usize| {
+        let conditions: Vec<String> = (10 * number..10 * (number + 1)).map(condition).collect();
+        format!(r#"forbid (principal, action == Action::"Encrypt", resource) when {{ {} }};"#, conditions.join(" || "))
+    };
+    // On a busy machine, validating all statements in one call can exceed its deadline.
+    for part in 0..2 {
+        let slow: String = (30 * part..30 * (part + 1)).map(statement).collect();
         for parent in [EVIL, PAY] {
             admin.must(APPLY, &set_policy(parent, &format!("slow-{part}"), &slow)).await;
         }

@@ -1,5 +1,4 @@
 //! Tests for read consistency: read-your-writes on any node, stale reads on an isolated node, and invalid index tokens.
-#![expect(clippy::print_stdout, reason = "tests print their measurements")]
 
 use std::time::{Duration, Instant};
 
@@ -38,19 +37,15 @@ async fn index_token_gives_read_your_writes() {
     let writer = cluster.node_client(leader).await;
     create_key(&writer, "orders").await;
     let followers = [cluster.node_client((leader + 1) % 3).await, cluster.node_client((leader + 2) % 3).await];
-    let mut stale_reads = 0;
     for version in 2..=60 {
         let rotate = kms::RotateKeyRequest { name: KEY.into(), ..Default::default() };
         writer.keys().rotate(rotate).await.expect("rotates");
         let token = writer.last_index().expect("a write should return an index token");
         for follower in &followers {
-            stale_reads +=
-                u32::from(get_key(&follower.with_stale_reads()).await.expect("reads").primary_version < version);
             let key = get_key(&follower.with_stale_reads().with_min_index(token)).await.expect("reads");
             assert!(key.primary_version >= version, "expected version {version}, got {}", key.primary_version);
         }
     }
-    println!("without the index token, {stale_reads} of 118 reads were stale");
     // Index tokens also apply to cryptographic operations.
     create_key(&writer, "fresh").await;
     let encrypt = kms::EncryptRequest { name: format!("{PARENT}/keys/fresh"), ..Default::default() };

@@ -225,13 +225,14 @@ async fn joining_node_passphrase_must_be_set_locally() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn restarted_node_does_not_serve_stale_state() {
     let mut cluster = Cluster::form(3).await;
-    let client = cluster.client().await;
+    let leader = cluster.leader().await;
+    let client = cluster.node_client(leader).await;
     for key in ["orders", "stopped"] {
         create_key(&client, key).await;
     }
     let encrypt = |name: &str| kms::EncryptRequest { name: name.into(), plaintext: vec![7; 32], ..Default::default() };
     let stopped = client.crypto().encrypt(encrypt("namespaces/default/keys/stopped")).await.expect("encrypts");
-    let restarted = (cluster.leader().await + 1) % 3;
+    let restarted = (leader + 1) % 3;
     cluster.stop(restarted).await;
     let disable = kms::DisableKeyRequest { name: "namespaces/default/keys/stopped".into(), ..Default::default() };
     client.keys().disable(disable).await.expect("disables");

@@ -2,6 +2,7 @@
 //! voter that was recently online, calls from its registered address, and has no other open connection.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use proto::audit::v1 as audit;
@@ -54,6 +55,24 @@ async fn request_root_key_as(cluster: &Cluster, index: usize) -> Result<member::
 fn expect_refusal(result: Result<member::UnsealPeerResponse, Status>) -> (Option<Reason>, String) {
     let status = result.expect_err("root key should not be released");
     (chancery_client::Error::from_status(&status).reason(), status.message().to_owned())
+}
+
+/// Sends a root key request as a stopped node, and returns its refusal. The leader refuses for another reason until it
+/// notices that the earlier connections with the node's identity key have closed.
+async fn refusal_as_stopped_node(
+    cluster: &Cluster,
+    index: usize,
+    request: member::UnsealPeerRequest,
+) -> (Option<Reason>, String) {
+    let refusal = OnceLock::new();
+    wait_until("the node's other connections to close", || async {
+        let leader = cluster.leader().await;
+        let result = cluster.peer_client(index, leader).unseal_peer(request.clone()).await;
+        let (reason, text) = expect_refusal(result.map(tonic::Response::into_inner));
+        !text.contains("another open connection") && refusal.set((reason, text)).is_ok()
+    })
+    .await;
+    refusal.into_inner().expect("is set")
 }
 
 async fn follower(cluster: &Cluster) -> usize {
@@ -136,7 +155,7 @@ async fn copied_disk_and_learner_are_denied_root_key() {
     let learner = cluster.add_learner_with_seal(SealKind::Shamir).await;
     cluster.wait_caught_up(learner).await;
     cluster.stop(learner).await;
-    let (reason, text) = expect_refusal(request_root_key_as(&cluster, learner).await);
+    let (reason, text) = refusal_as_stopped_node(&cluster, learner, cluster.root_key_request(learner)).await;
     assert_eq!(reason, Some(Reason::PermissionDenied));
     assert!(text.contains("only voters"), "{text}");
     let error = approve_unseal(&cluster, learner).await.expect_err("node is a learner");
@@ -188,9 +207,7 @@ async fn unseal_from_other_address_needs_single_use_approval() {
             (member::UnsealPeerRequest { roots: Vec::new(), ..valid.clone() }, Reason::InvalidArgument),
             (wrong_root, Reason::PreconditionFailed),
         ] {
-            let leader = cluster.leader().await;
-            let result = cluster.peer_client(moved, leader).unseal_peer(request).await.map(tonic::Response::into_inner);
-            assert_eq!(expect_refusal(result).0, Some(reason));
+            assert_eq!(refusal_as_stopped_node(&cluster, moved, request).await.0, Some(reason));
         }
         cluster.start(moved).await;
         wait_until("the node to respond", || cluster.is_listening(moved)).await;

@@ -2,6 +2,8 @@
 //! still do.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
+use std::time::Duration;
+
 use chancery_client::{Client, Error};
 use proto::kms::v1 as kms;
 use types::Reason;
@@ -83,6 +85,8 @@ async fn nodes_share_usage_limit_until_rotation() {
         decrypt(node, &ciphertext).await.expect("decryption should not be limited");
         assert_eq!(reason(encrypt(node, &name).await), Err(Some(Reason::UsageExhausted)));
     }
+    // A node repeats its last refusal for this long, without asking the leader.
+    tokio::time::sleep(Duration::from_millis(250)).await;
     // A node that has not applied the rotation yet still finds the new version.
     client.keys().rotate(kms::RotateKeyRequest { name: name.clone(), ..Default::default() }).await.expect("rotates");
     for node in &clients {

@@ -9,7 +9,7 @@ use proto::kms::v1 as kms;
 use types::Reason;
 
 use crate::support::keys::{encrypt, get_key};
-use crate::support::{Cluster, reason, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, reason, wait_until};
 
 fn limits(uses: u64) -> Option<kms::UsageLimits> {
     Some(kms::UsageLimits { uses, bytes: 0 })
@@ -285,7 +285,8 @@ async fn byte_limit_counts_input_bytes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow"]
 async fn isolated_node_uses_only_its_allocated_quota() {
-    let mut cluster = Cluster::form(3).await;
+    // The isolated node's lease must outlast the test.
+    let mut cluster = Cluster::form_with_lease(3, 2 * WAIT_TIMEOUT).await;
     let client = cluster.client().await;
     let name = create_key(
         &client,

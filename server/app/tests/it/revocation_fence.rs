@@ -8,10 +8,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::keys::{create_key, decrypt_request, disable_request, encrypt, rotate};
+use crate::support::keys::{create_key, decrypt_request, disable_request, encrypt, get_key, rotate};
 use crate::support::{Cluster, WAIT_TIMEOUT, wait_until};
 use chancery_client::{Client, Error};
 use crypto::sign::P256Signer;
@@ -161,50 +161,69 @@ async fn wait_until_ready_after(cluster: &Cluster, node: usize, earliest: Instan
     received.try_iter().collect()
 }
 
-/// After a follower crashes, a disable is not acknowledged until any lease that the follower may hold has expired.
+/// While a crashed follower may hold a lease, a disable is committed but not acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow"]
-async fn dead_node_delays_disable_until_lease_expires() {
-    let mut cluster = Cluster::form_with_lease(3, LEASE).await;
+async fn dead_node_delays_only_fenced_changes() {
+    // The follower's lease outlasts every call, so a call that succeeds has not waited for it.
+    let mut cluster = Cluster::form_with_lease(3, 2 * WAIT_TIMEOUT).await;
     let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
     let client = cluster.node_client(leader).await;
-    let (name, ciphertext) = create_key_and_encrypt(&client, "orders").await;
+    // The encryption shows that the follower holds a lease.
+    let (name, ciphertext) = create_key_and_encrypt(&cluster.node_client(follower).await, "orders").await;
+    cluster.kill(follower).await;
     // A change that only adds something does not wait for the fence.
-    cluster.kill((leader + 1) % 3).await;
-    let killed_at = Instant::now();
     create_key_and_encrypt(&client, "invoices").await;
-    assert!(killed_at.elapsed() < LEASE / 2, "an unfenced change took {:?}", killed_at.elapsed());
 
     let request =
         kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..disable_request(&name, 0) };
-    let failure = raw_disable(&cluster, leader, &request).await.expect_err("propagation should still be pending");
-    assert_eq!((failure.0, failure.1), (tonic::Code::DeadlineExceeded, "PROPAGATION_PENDING".to_owned()));
+    let pending = Err((tonic::Code::DeadlineExceeded, "PROPAGATION_PENDING".to_owned()));
+    assert_eq!(raw_disable(&cluster, leader, &request).await, pending);
     // The change is committed even so, and a retry waits for the same fence.
     let decrypt_error =
         client.crypto().decrypt(decrypt_request(&ciphertext)).await.expect_err("key is already disabled on the leader");
     assert_eq!(decrypt_error.reason(), Some(Reason::KeyDisabled));
+    assert_eq!(raw_disable(&cluster, leader, &request).await, pending, "a retry should not bypass the fence");
     // NOT_FOUND would acknowledge a repeated deletion, so it waits too, and so does its retry.
     let request_id = chancery_client::api::request_id();
     let missing = kms::DisableKeyRequest { request_id, ..disable_request("namespaces/default/keys/missing", 0) };
     for _ in 0..2 {
         assert_eq!(raw_disable(&cluster, leader, &missing).await.expect_err("is refused").1, "CONFLICT");
     }
-    let pending = AtomicU64::new(0);
+    cluster.stop_all().await;
+}
+
+/// After a follower crashes, a disable is not acknowledged until any lease that the follower may hold has expired.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow"]
+async fn dead_node_delays_disable_until_lease_expires() {
+    let mut cluster = Cluster::form_with_lease(3, LEASE).await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    let client = cluster.node_client(leader).await;
+    let follower_client = cluster.node_client(follower).await;
+    let name = create_key(&follower_client, "orders").await;
+    // A stale read reports the age of the node's lease.
+    let read_at = Instant::now();
+    get_key(&follower_client.with_stale_reads(), &name).await;
+    let lease_age = follower_client.staleness().expect("response should report its age");
+    let earliest_expiry = read_at + LEASE.saturating_sub(lease_age);
+    cluster.kill(follower).await;
+    let killed_at = Instant::now();
+
+    let request =
+        kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..disable_request(&name, 0) };
     wait_until("the fence to complete", || async {
-        let result = raw_disable(&cluster, leader, &request).await;
-        if let Err((_, reason)) = &result {
-            assert_eq!(reason, "PROPAGATION_PENDING");
-            pending.fetch_add(1, Ordering::Relaxed);
-        }
-        result.is_ok()
+        let sent_after = killed_at.elapsed();
+        let Err((_, reason)) = raw_disable(&cluster, leader, &request).await else { return true };
+        assert_eq!(reason, "PROPAGATION_PENDING");
+        assert!(sent_after < LEASE * 3 / 2, "still pending after {sent_after:?}, but a lease lasts only {LEASE:?}");
+        false
     })
     .await;
     let elapsed = killed_at.elapsed();
-    println!("fence completed {elapsed:?} after the node was killed, {} retries", pending.load(Ordering::Relaxed));
-    assert!(pending.load(Ordering::Relaxed) > 0, "retries should not bypass the fence");
-    // The lease was renewed at most about 5 s before the node was killed.
-    assert!(elapsed > LEASE / 2, "fence completed after {elapsed:?}, before the lease could have expired");
-    assert!(elapsed < LEASE * 3 / 2, "fence completed after {elapsed:?}, but a lease lasts only {LEASE:?}");
+    assert!(Instant::now() >= earliest_expiry, "fence completed after {elapsed:?}, before the lease had expired");
     // The lease is now known to have expired, so the next fence does not wait.
     let started = Instant::now();
     enroll_and_revoke_operator(&client).await;
@@ -223,8 +242,9 @@ async fn new_leader_waits_for_leases_of_predecessor() {
         kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..disable_request(&name, 0) };
     client.keys().disable(request.clone()).await.expect("disables");
     let leader = cluster.leader().await;
-    cluster.kill(leader).await;
+    // The election can be over before `kill` returns.
     let killed_at = Instant::now();
+    cluster.kill(leader).await;
     // The old leader already acknowledged the request. Its successor cannot know that, or whether the old leader is
     // still serving, so the retry must wait.
     let survivor = (leader + 1) % 3;

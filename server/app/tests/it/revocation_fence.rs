@@ -51,12 +51,11 @@ async fn acknowledged_disable_is_enforced_on_every_node() {
     // Generate writes so that the followers lag behind.
     let stop = Arc::new(AtomicBool::new(false));
     let load: Vec<_> = (0..4).map(|n| tokio::spawn(rotate_until(client.clone(), n, Arc::clone(&stop)))).collect();
-    let mut latencies = Vec::new();
-    for round in 0..40 {
+    // `make nightly` sets `LONG_TESTS`.
+    let rounds = if std::env::var_os("LONG_TESTS").is_some() { 40 } else { 12 };
+    for round in 0..rounds {
         let entry_node = nodes[round % 3].clone();
-        let started = Instant::now();
         disable(&entry_node, &name).await.expect("disables");
-        latencies.push(started.elapsed());
         let requests = nodes.iter().map(|node| {
             let (node, request) = (node.clone(), decrypt_request(&ciphertext));
             async move { node.crypto().decrypt(request).await.map(drop).map_err(|error| error.reason()) }
@@ -70,12 +69,6 @@ async fn acknowledged_disable_is_enforced_on_every_node() {
     for task in load {
         task.await.expect("should finish");
     }
-    latencies.sort();
-    println!(
-        "disable under load, all nodes up: median {:?}, worst {:?}",
-        latencies[latencies.len() / 2],
-        latencies[latencies.len() - 1]
-    );
     cluster.stop_all().await;
 }
 

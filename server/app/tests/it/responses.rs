@@ -91,9 +91,11 @@ async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
     assert_eq!(admin.responses().undo(undo).await.expect("undoes").state, "undone");
     wait_until("the SVID works again", async || rejections(&nodes, &identity).await == [None; 3]).await;
     Workload::issue(&agent).await.expect("issues again");
-    let leader = nodes.leader().await;
-    let is_counted = async || nodes.metrics(leader).await.contains(r#"chancery_responses_total{state="undone"} 1"#);
-    wait_until("the response is counted", is_counted).await;
+    wait_until("the leader of that time to count the response", || async {
+        let metrics = futures::future::join_all((0..3).map(|node| nodes.metrics(node))).await;
+        metrics.concat().contains(r#"chancery_responses_total{state="undone"} 1"#)
+    })
+    .await;
     assert_eq!(responses(&admin).await.len(), 1, "the rejected calls cause no further response");
     drop(mesh);
     stolen_credentials_are_revoked_alone(&nodes).await;

@@ -86,7 +86,7 @@ async fn rotation_replaces_root_key_and_deletes_old_one() {
     create_key(&client, "orders").await;
     let ciphertext = encrypt(&client).await;
     let old_seal = std::fs::read(cluster.dir(0).join("seal.json")).expect("reads");
-    assert_eq!(rotate_root_key(&client).await.staged.expect("new root key should be staged").epoch, 2);
+    rotate_root_key(&client).await;
     wait_for_active_epoch(&client, 2).await;
     assert_decrypts(&client, &ciphertext).await;
     create_key(&client, "later").await;
@@ -127,7 +127,7 @@ async fn rotation_waits_for_stopped_node_and_is_cancelable() {
     create_key(&client, "orders").await;
     let ciphertext = encrypt(&client).await;
     cluster.stop(2).await;
-    rotate_root_key(&client).await;
+    assert_eq!(rotate_root_key(&client).await.staged.expect("new root key should be staged").epoch, 2);
     let is_waiting_for_node_3 = || async {
         root_key(&client).await.and_then(|key| key.staged).is_some_and(|staged| staged.pending_nodes == [3])
     };
@@ -260,16 +260,11 @@ async fn new_shares_unseal_and_old_shares_fail() {
     let (quorum, texts) = transport::seal_shares::generate(id, 2, 3).expect("generate shares");
     let new: Vec<String> = texts.iter().map(|text| String::from_utf8_lossy(text.expose()).into_owned()).collect();
     let request = wire::RotateRootKeyRequest { shamir: Some(quorum), ..Default::default() };
-    assert!(
-        client
-            .seal()
-            .rotate_root_key(request)
-            .await
-            .expect("start root key rotation")
-            .staged
-            .expect("new root key should be staged")
-            .new_shares
-    );
+    // The real rotation can be over before its response is built.
+    let dry_run = wire::RotateRootKeyRequest { validate_only: true, ..request.clone() };
+    let planned = client.seal().rotate_root_key(dry_run).await.expect("dry run should succeed");
+    assert!(planned.staged.expect("new root key should be staged").new_shares);
+    client.seal().rotate_root_key(request).await.expect("start root key rotation");
     wait_for_active_epoch(&client, 2).await;
     wait_for_only_epoch(&cluster, 2, 2).await;
     for index in 0..2 {

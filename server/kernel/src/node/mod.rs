@@ -34,6 +34,7 @@ pub mod unsealed;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use config::Config;
 use crypto::sign::P256Signer;
@@ -115,6 +116,8 @@ pub struct Node {
     pub refuses_requests: AtomicBool,
     /// True from startup until the first unseal, if the node can unseal without an operator.
     starting: AtomicBool,
+    /// When the node was last unsealed. `None` once a call has found it ready.
+    unsealed_at: Mutex<Option<Instant>>,
     /// Why the last unseal failed, unless a wrong secret was the cause.
     unseal_failure: Mutex<Option<UnsealFailure>>,
     /// Why the node has halted, if it has.
@@ -218,6 +221,7 @@ impl Node {
             drain,
             refuses_requests: AtomicBool::new(false),
             starting: AtomicBool::new(auto_unseal),
+            unsealed_at: Mutex::default(),
             unseal_failure: Mutex::default(),
             halt_reason: OnceLock::new(),
         })
@@ -266,6 +270,7 @@ impl Node {
         if matches!(phase, Phase::Unsealed(_)) {
             self.starting.store(false, Ordering::Relaxed);
             *self.unseal_failure.lock() = None;
+            *self.unsealed_at.lock() = Some(Instant::now());
         }
         *self.phase.write() = phase;
     }

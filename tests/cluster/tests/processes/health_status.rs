@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use proto::audit::v1 as audit;
 use proto::ca::v1 as ca_wire;
+use proto::cluster::v1::GetStatusRequest;
 use proto::kms::v1 as kms;
 use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
@@ -16,9 +17,26 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use transport::tls::{self, Connector, DangerousRecordingVerifier};
 
 use crate::backup_restore::{parse_json, path_str};
+use crate::node_join::ShamirCluster;
 use crate::support::{Cluster, ClusterSpec, Operator, create_join_token, create_key, wait_until, write_private_file};
 
 const EXIT_UNAVAILABLE: i32 = 8;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_is_ready_when_init_returns() {
+    let cluster = ShamirCluster::start(|_| Vec::new()).await;
+    assert!(cluster.node.is_ready());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_waits_for_a_node_that_is_starting() {
+    let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let client = cluster.client().await;
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start(&[]);
+    let status = client.cluster().status(GetStatusRequest {}).await.expect("responds");
+    assert!(status.nodes[0].healthy, "{status:?}");
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_joining_after_key_disable_gets_lease() {

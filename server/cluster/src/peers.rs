@@ -18,9 +18,11 @@ use types::{NodeId, Reason, Refusal, limits};
 
 use crate::status::hello_response;
 
-/// A node that does not respond to `Hello` within this time is reported as unreachable.
-/// It allows for a busy node, and for a new connection to a distant site.
-const HELLO_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// A node that does not respond to `Hello` within 1.5 election timeouts, but at least this time, is reported as
+/// unreachable. It allows for a busy node, and for a new connection to a distant site.
+const HELLO_TIMEOUT_MIN: Duration = Duration::from_millis(1_500);
+/// Leaves time to respond to the call that waits for a hung node.
+const HELLO_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// Creates a lazy connection to a peer port, pinned to the peer's key. Does not require Raft to be running.
 pub(crate) fn dial(identity: &tls::Identity, member: &Member) -> Result<Channel, Refusal> {
@@ -37,8 +39,9 @@ pub(crate) async fn hello(node: &Node, unsealed: &UnsealedNode, id: NodeId) -> O
     }
     let mut client = unsealed.peer_client(id).ok()?;
     let mut request = Request::new(HelloRequest {});
-    request.set_timeout(HELLO_TIMEOUT);
-    let response = tokio::time::timeout(HELLO_TIMEOUT, client.hello(request)).await.ok()?;
+    let timeout = (node.config.raft.election_timeout * 3 / 2).clamp(HELLO_TIMEOUT_MIN, HELLO_TIMEOUT_MAX);
+    request.set_timeout(timeout);
+    let response = tokio::time::timeout(timeout, client.hello(request)).await.ok()?;
     response.ok().map(Response::into_inner)
 }
 

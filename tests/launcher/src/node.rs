@@ -36,6 +36,8 @@ pub struct NodeConfig {
     pub seal: Option<&'static str>,
     /// The passphrase with which the node unseals itself.
     pub passphrase: Option<&'static str>,
+    /// The configuration file for each start that has no `--config` flag of its own.
+    pub config_file: Option<PathBuf>,
     /// Additional flags of `chancery server`.
     pub flags: Vec<OsString>,
     /// Environment variables.
@@ -65,6 +67,7 @@ impl NodeConfig {
             listen: Listen::on_loopback()?,
             seal: Some("file"),
             passphrase: None,
+            config_file: None,
             flags: Vec::new(),
             env: [("CHANCERY_AUDIT_RESERVE_BYTES", "1048576"), ("CHANCERY_DRAIN_PERIOD", "0s")]
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -110,6 +113,9 @@ impl Node {
         }
         if let Some(passphrase) = config.passphrase {
             server.args(["--seal-passphrase-file", &self.write_secret("passphrase", passphrase)?]);
+        }
+        if let Some(file) = config.config_file.as_ref().filter(|_| !flags.contains(&"--config")) {
+            server.arg("--config").arg(file);
         }
         server.args(&config.flags).args(flags).envs(&config.env);
         let child = server.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn();

@@ -165,7 +165,7 @@ async fn inapplicable_flags_are_usage_errors() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn seal_changes_and_node_removal_need_approval() {
-    let mut cluster = Cluster::start(ClusterSpec::with_nodes(2)).await;
+    let mut cluster = Cluster::start(ClusterSpec { stable_leader: true, ..ClusterSpec::with_nodes(2) }).await;
     let client = cluster.client().await;
     let learner = cluster.join(&create_join_token(&client, None).await, &["--learner"]);
     let learner_command = format!("crypto random --addr {}", cluster.nodes[learner].api_address());

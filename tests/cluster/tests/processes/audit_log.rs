@@ -18,7 +18,7 @@ const BLOCK_RECORDS: u64 = 256;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_request_writes_exactly_one_audit_record() {
-    let cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let cluster = Cluster::start(ClusterSpec { stable_leader: true, ..ClusterSpec::with_nodes(3) }).await;
     let root = cluster.node_client(0).await;
     create_key(&root, "orders").await;
     let worker = cluster.enroll("worker", None).await;

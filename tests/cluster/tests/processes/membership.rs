@@ -16,7 +16,7 @@ use crate::support::{
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_node_stops_serving_and_cannot_rejoin() {
-    let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let mut cluster = Cluster::start(ClusterSpec { stable_leader: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
     create_key(&client, "orders").await;
     let victim = (cluster.leader(&client).await + 1) % 3;
@@ -57,7 +57,7 @@ async fn removed_node_stops_serving_and_cannot_rejoin() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_are_removable_until_one_voter_remains() {
-    let cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let cluster = Cluster::start(ClusterSpec { stable_leader: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
     create_key(&client, "orders").await;
     let first = cluster.leader(&client).await;

@@ -16,7 +16,7 @@ use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, must, sho
 /// timeout would often elect another node, or use more terms.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transfer_takes_one_term_and_fails_no_write() {
-    let cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let cluster = Cluster::start(ClusterSpec { stable_leader: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
     let key = create_key(&client, "orders").await;
     let first_term = status(&client).await.expect("get status").term;
@@ -77,7 +77,7 @@ async fn rotate_until(client: Client, key: String, stop: Arc<AtomicBool>) -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restart_causes_no_client_errors() {
-    let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let mut cluster = Cluster::start(ClusterSpec { stable_leader: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
     let node_clients = [
         cluster.short_timeout_client(0).await,
@@ -129,7 +129,7 @@ async fn rolling_restart_causes_no_client_errors() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drain_is_reversible_and_refuses_sole_voter() {
-    let cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let cluster = Cluster::start(ClusterSpec { stable_leader: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
     let leader = cluster.leader(&client).await;
     let number = leader as u64 + 1;

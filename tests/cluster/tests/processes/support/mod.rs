@@ -33,6 +33,9 @@ pub(crate) struct ClusterSpec {
     pub(crate) hsm: Option<&'static SoftHsm>,
     /// Whether to use the shortest node lease, for tests that wait for the lease of a killed node to expire.
     pub(crate) short_lease: bool,
+    /// Whether to use the longest election timeout, so that a slow node neither loses leadership nor counts as
+    /// unreachable. An election then takes up to 20 s, so do not set it if the test needs one.
+    pub(crate) stable_leader: bool,
 }
 
 /// A running cluster. Dropping it kills its processes and deletes its directory.
@@ -48,7 +51,7 @@ pub(crate) struct Cluster {
 
 impl ClusterSpec {
     pub(crate) const fn with_nodes(nodes: usize) -> Self {
-        Self { nodes, log_level: "info", passphrase: None, hsm: None, short_lease: false }
+        Self { nodes, log_level: "info", passphrase: None, hsm: None, short_lease: false, stable_leader: false }
     }
 }
 

@@ -9,7 +9,7 @@ use std::process::Command;
 use chancery_client::Address;
 use launcher::{Listen, NodeConfig};
 
-use super::{ClusterSpec, must};
+use super::{ClusterSpec, must, write_private_file};
 
 /// A node that may or may not be running.
 pub(crate) struct Node(launcher::Node);
@@ -32,9 +32,10 @@ impl Node {
         let mut config = must(NodeConfig::new(program(), parent_dir.join(format!("node-{number}"))));
         config.set_env("CHANCERY_LOG_LEVEL", spec.log_level);
         config.passphrase = spec.passphrase;
+        config.config_file = Some(write_timeouts(config.dir.with_extension("timeouts.toml"), spec));
         if let Some(hsm) = spec.hsm {
             config.seal = Some("pkcs11");
-            config.flags = vec!["--config".into(), hsm.node_config.clone().into()];
+            config.config_file = Some(hsm.node_config.clone());
             config.set_env("SOFTHSM2_CONF", hsm.softhsm_config.to_string_lossy());
         } else if spec.passphrase.is_some() {
             config.seal = Some("passphrase");
@@ -159,6 +160,12 @@ impl DerefMut for Node {
 /// Returns the path of the binary under test. `CHANCERY_BIN` selects another build, for example one from before a fix.
 fn program() -> PathBuf {
     std::env::var_os("CHANCERY_BIN").map_or_else(|| env!("CARGO_BIN_EXE_chancery-under-test").into(), PathBuf::from)
+}
+
+/// Writes a configuration file with the longest timeouts that the test allows, and returns its path.
+fn write_timeouts(path: PathBuf, spec: ClusterSpec) -> PathBuf {
+    let election_timeout = if spec.stable_leader { "election_timeout = '10s'\n" } else { "" };
+    write_private_file(path, &format!("[raft]\ndisk_timeout = '2m'\n{election_timeout}"))
 }
 
 fn ulimit_prefix(limit: &str) -> [OsString; 3] {

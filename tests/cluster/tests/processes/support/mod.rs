@@ -56,7 +56,7 @@ impl ClusterSpec {
 }
 
 impl Cluster {
-    /// Starts and initializes a cluster, and waits until all `spec.nodes` nodes are voters.
+    /// Starts and initializes a cluster, and waits until all `spec.nodes` nodes are voters that are ready and can sign.
     pub(crate) async fn start(spec: ClusterSpec) -> Self {
         let dir = tempfile::tempdir().expect("should create a temporary directory");
         let mut nodes: Vec<_> = (1..=spec.nodes).map(|number| Node::new(dir.path(), number, spec)).collect();
@@ -72,6 +72,12 @@ impl Cluster {
             must(cluster.launched.join(node, &[]).await);
         }
         cluster.wait_for_voters(&client).await;
+        // A node reports its new role while its promotion is incomplete. Its CA is activated several commits later.
+        wait_until("every node to have an active CA", async || {
+            status(&client).await.is_some_and(|now| now.nodes.iter().all(|node| node.authority_state == "active"))
+        })
+        .await;
+        wait_until("every node to be ready", async || cluster.nodes.iter().all(|node| node.is_ready())).await;
         cluster
     }
 

@@ -19,7 +19,8 @@ async fn removed_node_stops_serving_and_cannot_rejoin() {
     let mut cluster = Cluster::start(ClusterSpec { stable_leader: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
     create_key(&client, "orders").await;
-    let victim = (cluster.leader(&client).await + 1) % 3;
+    let leader = cluster.leader(&client).await;
+    let victim = (leader + 1) % 3;
     let node_id = victim as u64 + 1;
     let (node_client, remaining_nodes) =
         (cluster.short_timeout_client(victim).await, cluster.client_excluding(victim).await);
@@ -27,7 +28,8 @@ async fn removed_node_stops_serving_and_cannot_rejoin() {
 
     let output = remove(&cluster, victim, &[]);
     assert!(output.contains(&format!("node-{node_id} was removed")), "{output}");
-    let cluster_status = status(&remaining_nodes).await.expect("should get the cluster status");
+    // A follower may not have the last membership change yet.
+    let cluster_status = status(&cluster.node_client(leader).await).await.expect("should get the cluster status");
     assert_eq!(cluster_status.nodes.iter().filter(|node| node.node == node_id).count(), 0, "{cluster_status:?}");
     wait_for_removed_error(&node_client).await;
     let rotated = remaining_nodes.keys().rotate(rotate_request()).await.expect("remaining nodes should accept writes");

@@ -179,12 +179,13 @@ impl Cluster {
 
     /// Waits until there is a leader, and returns its index in `nodes`.
     pub(crate) async fn leader(&self, client: &Client) -> usize {
-        let mut leader = 0;
-        wait_until("a leader", async || {
-            leader = status(client).await.map_or(0, |status| status.leader);
-            leader != 0
-        })
-        .await;
+        // The responding node may still name a former leader, so check what that node says about itself.
+        let confirmed_leader = async || {
+            let now = status(client).await?;
+            let is_leader = |node: &wire::NodeStatus| node.node == now.leader && node.role() == wire::NodeRole::Leader;
+            now.nodes.iter().any(is_leader).then_some(now.leader)
+        };
+        let leader = must(launcher::wait_for("a leader", confirmed_leader).await);
         usize::try_from(leader).expect("small") - 1
     }
 

@@ -106,10 +106,7 @@ async fn killed_and_concurrent_runs_lose_no_file() {
     }
     let spawn = || {
         let mut command = command();
-        command
-            .args(["crypto", "rewrap", "--context", "tenant=acme", "--timeout", "60s"])
-            .arg(&tree.root)
-            .stdout(Stdio::null());
+        command.args(["crypto", "rewrap", "--context", "tenant=acme"]).arg(&tree.root).stdout(Stdio::null());
         command.env("CHANCERY_ADDR", tree.cluster.nodes[0].api_address().to_string());
         command.env("CHANCERY_CREDENTIALS", tree.cluster.root.credentials_dir()).spawn().expect("starts")
     };

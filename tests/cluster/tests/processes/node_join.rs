@@ -7,7 +7,7 @@ use std::process::{Output, Stdio};
 use proto::cluster::v1 as wire;
 
 use crate::backup_restore::{parse_json, path_str};
-use crate::support::{Cluster, ClusterSpec, Node, Operator, cli_timeout, command, wait_until, write_private_file};
+use crate::support::{Cluster, ClusterSpec, Node, Operator, command, wait_until, write_private_file};
 
 /// A single-node cluster with a 2-of-3 Shamir seal, initialized through the CLI.
 pub(crate) struct ShamirCluster {
@@ -42,7 +42,6 @@ impl ShamirCluster {
     pub(crate) fn cli(&self, arguments: &[&str]) -> Output {
         command()
             .args(arguments)
-            .env("CHANCERY_TIMEOUT", cli_timeout())
             .env("CHANCERY_CREDENTIALS", self.path("root"))
             .stdin(Stdio::null())
             .output()

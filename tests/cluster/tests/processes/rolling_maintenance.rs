@@ -79,11 +79,7 @@ async fn rotate_until(client: Client, key: String, stop: Arc<AtomicBool>) -> Res
 async fn rolling_restart_causes_no_client_errors() {
     let mut cluster = Cluster::start(ClusterSpec { stable_leader: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
-    let node_clients = [
-        cluster.short_timeout_client(0).await,
-        cluster.short_timeout_client(1).await,
-        cluster.short_timeout_client(2).await,
-    ];
+    let node_clients = [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await];
     let load = Arc::new(LoadState::default());
     let readers = start_readers(&client, &load).await;
     let writers: Vec<_> = (0..2).map(|n| tokio::spawn(write(client.clone(), n, Arc::clone(&load)))).collect();

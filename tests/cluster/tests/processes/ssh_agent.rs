@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 use crate::backup_restore::path_str;
-use crate::support::{Cluster, ClusterSpec, cli_timeout, command, run_ok, wait_until, write_private_file};
+use crate::support::{Cluster, ClusterSpec, command, run_ok, wait_until, write_private_file};
 
 /// A running agent, and the credentials directory of the operator who uses it.
 struct Agent {
@@ -29,7 +29,7 @@ impl Agent {
 
     fn run(&self, mut program: Command, arguments: &str) -> Output {
         program.args(arguments.split(' ')).current_dir(&self.dir).stdin(Stdio::null());
-        program.env("SSH_AUTH_SOCK", self.dir.join("agent.sock")).env("CHANCERY_TIMEOUT", cli_timeout());
+        program.env("SSH_AUTH_SOCK", self.dir.join("agent.sock"));
         program.env("CHANCERY_CREDENTIALS", self.dir.join("alice")).output().expect("runs")
     }
 

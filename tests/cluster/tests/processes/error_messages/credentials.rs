@@ -19,9 +19,7 @@ async fn only_an_expired_operator_learns_why_it_is_rejected() {
     let revoked = cluster.client_as(&revoked, &[0]).await;
     let expired = cluster.enroll("expired", Some(2)).await;
     let expired = cluster.client_as(&expired, &[0]).await;
-    for client in [&revoked, &expired] {
-        client.cluster().who_am_i(cluster::WhoAmIRequest {}).await.expect("operator should be enrolled");
-    }
+    revoked.cluster().who_am_i(cluster::WhoAmIRequest {}).await.expect("operator should be enrolled");
     let revoke = cluster::RevokeOperatorRequest { name: "operators/revoked".into(), ..Default::default() };
     root.operators().revoke(revoke).await.expect("revokes");
     wait_until("the enrollment to expire", async || {

@@ -16,7 +16,7 @@ use chancery_client::{Client, Error};
 use proto::cluster::v1 as wire;
 use types::{ClusterId, Reason, SpkiHash};
 
-pub(crate) use launcher::{WAIT_TIMEOUT, cli_timeout, now, status};
+pub(crate) use launcher::{WAIT_TIMEOUT, now, status};
 pub(crate) use node::{Node, command, command_with_ulimit};
 pub(crate) use operator::Operator;
 pub(crate) use secret_scanner::{SecretScanner, files_under};
@@ -170,7 +170,6 @@ impl Cluster {
         command()
             .args(arguments)
             .env("CHANCERY_ADDR", addresses.join(","))
-            .env("CHANCERY_TIMEOUT", cli_timeout())
             .env("CHANCERY_CREDENTIALS", operator.credentials_dir())
             .stdin(std::process::Stdio::null())
             .output()

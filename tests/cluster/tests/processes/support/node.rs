@@ -14,9 +14,11 @@ use super::{ClusterSpec, must, write_private_file};
 /// A node that may or may not be running.
 pub(crate) struct Node(launcher::Node);
 
-/// Returns a command for the binary under test, without the caller's `CHANCERY_*` variables.
+/// Returns a command for the binary under test, with a long timeout and without the caller's `CHANCERY_*` variables.
 pub(crate) fn command() -> Command {
-    launcher::command(program())
+    let mut command = launcher::command(program());
+    command.env("CHANCERY_TIMEOUT", launcher::cli_timeout());
+    command
 }
 
 /// Like [`command`], under a resource limit given as the arguments of `ulimit`, for example `-n 1024`.

@@ -31,9 +31,9 @@ async fn ready_nodes_verify_against_api_root_and_bundle() {
         wait_until("the new node to be ready", async || cluster.nodes[index].is_ready()).await;
     }
     for step in ["after joining", "after the taint"] {
+        wait_until("the nodes to be ready", async || cluster.nodes.iter().all(|node| node.is_ready())).await;
         let bundle = run_ok(&cluster, &["ca", "bundle", "show"]);
         for node in &cluster.nodes {
-            wait_until("the node to be ready", async || node.is_ready()).await;
             handshake(node, &root, "127.0.0.1").expect(step);
             let svid = handshake(node, &bundle, SPIFFE_SERVER_NAME).expect(step);
             let id = b"spiffe://test.chancery/chancery/server";

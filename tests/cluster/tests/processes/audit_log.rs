@@ -2,6 +2,7 @@
 //! detection.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use audit::{Hash, Head, LogName, Report, verify_log};
@@ -231,15 +232,16 @@ async fn tampered_record_fails_read_verify_and_startup() {
         let audit = cluster.nodes[0].dir().join("audit");
         let files = files_under(&audit.join(log));
         let [file] = files.as_slice() else { panic!("expected one file, found {files:?}") };
-        let mut bytes = std::fs::read(file).expect("reads");
+        let bytes = std::fs::read(file).expect("reads");
         // Edit the text of an early record rather than a length or checksum, as an attacker hiding an action would.
         let (from, to) = (b"operators/root", b"operators/r00t");
         let offset = bytes
             .windows(from.len())
             .position(|window| window == from)
             .expect("log should contain a record for operators/root");
-        bytes[offset..offset + to.len()].copy_from_slice(to);
-        std::fs::write(file, bytes).expect("writes");
+        // Write only these bytes, because the node may be appending to the file.
+        let writer = std::fs::File::options().write(true).open(file).expect("opens");
+        writer.write_all_at(to, offset as u64).expect("writes");
 
         let request = wire::ListRecordsRequest { log: log.into(), page_size: 1_000, ..Default::default() };
         let (reason, text) = expect_refusal(client.audit().list(request).await);

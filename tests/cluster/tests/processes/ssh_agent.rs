@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
@@ -23,7 +24,7 @@ impl Agent {
         agent.args(["-D", "-a"]).arg(dir.join("agent.sock")).stdout(Stdio::null());
         agent.env("SSH_ASKPASS", askpass).env("SSH_ASKPASS_REQUIRE", "force");
         let agent = Self { process: agent.spawn().expect("ssh-agent should be installed"), dir: dir.to_owned() };
-        wait_until("ssh-agent", async || dir.join("agent.sock").exists()).await;
+        wait_until("ssh-agent", async || UnixStream::connect(dir.join("agent.sock")).is_ok()).await;
         agent
     }
 

@@ -2,6 +2,7 @@
 //! signing (drain), and finally removes them from the bundle (retire).
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use ca::{Authority, AuthorityState, Serial};
 use crypto::sign::P256Signer;
@@ -14,9 +15,17 @@ use kernel::node::unsealed::UnsealedNode;
 use state::{AuthorityCommand, AuthorityStep, Command, State};
 use types::{Reason, Refusal, Time, limits};
 
+/// How often a node that has just been unsealed checks for its first lease.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Publishes this node's authorities until the node is sealed or stopped.
 pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     let publish = async {
+        // `Init` waits for the first authority, which can be published as soon as the node has its lease.
+        let started = Instant::now();
+        while !unsealed.has_leader_and_lease() && started.elapsed() < TICK_INTERVAL {
+            tokio::time::sleep(LEASE_POLL_INTERVAL).await;
+        }
         loop {
             abandon_lost_authority(&unsealed, &unsealed.state()).await;
             publish_authority_if_due(&node, &unsealed, &unsealed.state()).await;
@@ -55,7 +64,10 @@ async fn publish_authority_if_due(node: &Node, unsealed: &UnsealedNode, state: &
     if unsealed.lease.check(ClockReading::now()).is_err() {
         return;
     }
+    let is_first = state.authorities().next().is_none();
     match publish_authority(node, unsealed, state).await {
+        // A new cluster is not ready without an active authority, so do not wait for the leader's next tick.
+        Ok(()) if is_first && unsealed.is_leader() => advance_authorities(unsealed, &unsealed.state()).await,
         // `PreconditionFailed` means that our state was stale and the next authority is already published.
         Ok(()) => {}
         Err(refusal) if refusal.reason == Reason::PreconditionFailed => {}

@@ -4,7 +4,6 @@ use std::ffi::OsString;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use chancery_client::proto::ca::v1::GetApiTlsRequest;
 use chancery_client::{Address, Client, Config, SpkiHash};
@@ -18,11 +17,10 @@ use crate::ports::{Ports, unsaved_addresses};
 use crate::process::Process;
 use crate::sample::Sample;
 use crate::step_error::StepError;
+use crate::wait::WAIT_TIMEOUT;
 
 /// The namespace that the tour and its workloads use.
 pub(crate) const PARENT: &str = "namespaces/default";
-/// Time limit for each request of the tour, including failover.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A development cluster and the state that the tour's steps share.
 #[derive(Debug)]
@@ -158,7 +156,7 @@ impl DevCluster {
         let config = Config {
             // Only the agent itself may write the agent's trust cache.
             trust_cache: matches!(principal, DevPrincipal::Operator).then(|| dir.trust_cache()),
-            timeout: REQUEST_TIMEOUT,
+            timeout: WAIT_TIMEOUT,
             ..Config::new(endpoints, identity, profile.cluster_key_hash)
         };
         Ok(Client::connect(config).await?)

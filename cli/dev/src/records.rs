@@ -1,18 +1,13 @@
 //! Reads audit logs through the public API.
 
-use std::time::Duration;
-
 use chancery_client::Client;
 use chancery_client::proto::audit::v1::{GetHeadsRequest, ListRecordsRequest, Record};
 
 use crate::step_error::StepError;
-use crate::wait::{PollResult, poll_until};
+use crate::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 
 /// Records requested per page: the maximum that a node returns.
 const PAGE_SIZE: i32 = 1_000;
-/// Maximum wait for a record to appear. A node has the record once it applies the Raft entry, which takes about one
-/// heartbeat.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Name of the cluster's audit log, which records changes.
 pub(crate) const CLUSTER_LOG: &str = "cluster";
 
@@ -54,7 +49,7 @@ pub(crate) async fn find(
     start: u64,
     predicate: impl Fn(&Record) -> bool,
 ) -> Result<Vec<Record>, StepError> {
-    poll_until(APPLY_TIMEOUT, async || {
+    poll_until(WAIT_TIMEOUT, async || {
         let mut matching = Vec::new();
         read(node, CLUSTER_LOG, start, |record| {
             matching.extend(Some(record).filter(&predicate));

@@ -1,21 +1,18 @@
 //! Interprets the cluster status for the tour's readiness checks.
 
-use std::time::Duration;
-
 use chancery_client::proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeRole, NodeStatus};
 
 use crate::dev_cluster::{DevCluster, Node};
 use crate::step_error::StepError;
-use crate::wait::{PollResult, poll_until};
+use crate::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 
 /// Polls the cluster status until `pending_reason` returns `None`, and returns that status. A failed request counts as
 /// pending, because a cluster may not respond while it forms or elects a leader.
 pub(crate) async fn wait_until(
     cluster: &mut DevCluster,
-    timeout: Duration,
     pending_reason: impl Fn(&ClusterStatus, &[Node]) -> Option<String>,
 ) -> Result<ClusterStatus, StepError> {
-    poll_until(timeout, async || {
+    poll_until(WAIT_TIMEOUT, async || {
         cluster.check_running()?;
         let response = cluster.client()?.cluster().status(GetStatusRequest {}).await;
         Ok(match response {

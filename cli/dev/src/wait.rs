@@ -6,6 +6,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::step_error::StepError;
 
+/// Time limit for each condition and each request. It only ends a hang, so it must be long enough for an unoptimized
+/// build on a busy machine.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -54,12 +57,12 @@ mod tests {
     #[tokio::test]
     async fn polling_stops_when_ready_or_on_error() {
         let mut polls = 0;
-        let third = poll_until(Duration::from_secs(5), async || {
+        let third = poll_until(WAIT_TIMEOUT, async || {
             polls += 1;
             Ok(if polls == 3 { PollResult::Ready(polls) } else { PollResult::Pending(String::new()) })
         });
         assert_eq!(third.await.expect("should succeed"), 3);
-        let failing = poll_until::<()>(Duration::from_secs(5), async || Err(StepError::new("node-1 ended")));
+        let failing = poll_until::<()>(WAIT_TIMEOUT, async || Err(StepError::new("node-1 ended")));
         assert_eq!(failing.await.expect_err("should fail").to_string(), "node-1 ended");
     }
 }

@@ -11,10 +11,12 @@ use tokio::time::timeout;
 
 use crate::process::command;
 use crate::step_error::StepError;
+use crate::wait::WAIT_TIMEOUT;
 use crate::workload::WorkloadEvent;
 
-/// Maximum wait for a workload's next event, or for it to exit.
-const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum wait for a workload's next event, or for it to exit. It exceeds the workload's own time limits, whose errors
+/// say more.
+const WORKLOAD_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_mul(2);
 /// Maximum number of bytes read from a workload's stderr.
 const STDERR_BYTES_MAX: u64 = 16 * 1_024;
 

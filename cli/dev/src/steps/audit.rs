@@ -2,7 +2,6 @@
 //! those committed to Raft.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use audit::verify::Verifier;
 use audit::{Hash, Head, LogName, Report};
@@ -15,13 +14,9 @@ use super::super::dev_cluster::DevCluster;
 use super::super::records;
 use super::super::report::StepOutcome;
 use super::super::step_error::StepError;
-use super::super::wait::{PollResult, poll_until};
+use super::super::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 use super::KEY;
 use super::failover::format_thousands;
-
-/// Maximum wait for audit tree heads to be committed to Raft. A head is committed about a second after the records that
-/// it covers are written.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
     let heads = collect_heads(cluster).await?;
@@ -45,7 +40,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
 /// Waits until each node's audit log has a tree head committed to Raft, then returns the local and committed tree heads
 /// of all nodes.
 async fn collect_heads(cluster: &mut DevCluster) -> Result<Vec<Head>, StepError> {
-    poll_until(COMMIT_TIMEOUT, async || {
+    poll_until(WAIT_TIMEOUT, async || {
         cluster.check_running()?;
         let mut heads = Vec::new();
         for node in &cluster.nodes {
@@ -66,7 +61,7 @@ async fn collect_heads(cluster: &mut DevCluster) -> Result<Vec<Head>, StepError>
 
 /// Waits until the node's copies reach all of `heads`, then returns their tree heads.
 async fn wait_for_copies(client: &Client, heads: &[Head]) -> Result<Vec<Head>, StepError> {
-    poll_until(COMMIT_TIMEOUT, async || {
+    poll_until(WAIT_TIMEOUT, async || {
         let response = client.audit().get_heads(GetHeadsRequest { catch_up: true }).await?;
         let copies = response.local.iter().map(parse_head).collect::<Result<Vec<Head>, StepError>>()?;
         let behind =

@@ -16,14 +16,12 @@ use super::super::dev_cluster::{DevCluster, DevPrincipal};
 use super::super::report::StepOutcome;
 use super::super::status;
 use super::super::step_error::StepError;
-use super::super::wait::{PollResult, poll_until};
+use super::super::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 
 const TRUST_DOMAIN: &str = "dev.chancery";
 const OPERATOR: &str = "root";
 /// ID of the development agent.
 pub(crate) const AGENT: &str = "dev";
-/// Time limit for each startup phase: a process starting, a node joining, the cluster becoming ready.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 const PORTS_FREE_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
@@ -34,9 +32,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     } else {
         restart(cluster).await?;
     }
-    let ready =
-        status::wait_until(cluster, STARTUP_TIMEOUT, |status, nodes| status::not_ready_reason(status, nodes.len()))
-            .await?;
+    let ready = status::wait_until(cluster, |status, nodes| status::not_ready_reason(status, nodes.len())).await?;
     enroll_agent(cluster).await?;
     let ports: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.port().to_string()).collect();
     let (count, ports) = (cluster.nodes.len(), ports.join(" "));
@@ -82,7 +78,7 @@ async fn init(cluster: &mut DevCluster, socket: &Path) -> Result<Profile, StepEr
     } else {
         dir.create_key(&Protection::DangerousUnencrypted)?
     };
-    let channel = poll_until(STARTUP_TIMEOUT, async || {
+    let channel = poll_until(WAIT_TIMEOUT, async || {
         cluster.check_running()?;
         Ok(match tls::unix_channel(socket).await {
             Ok(channel) => PollResult::Ready(channel),
@@ -112,7 +108,7 @@ async fn init(cluster: &mut DevCluster, socket: &Path) -> Result<Profile, StepEr
 async fn join(cluster: &mut DevCluster, index: usize) -> Result<(), StepError> {
     let file = write_join_token(cluster, JoinTokenKind::Node, "").await?;
     cluster.start_node(index, Some(file.clone()))?;
-    status::wait_until(cluster, STARTUP_TIMEOUT, |status, nodes| {
+    status::wait_until(cluster, |status, nodes| {
         let node = nodes.get(index).and_then(|node| status::find_node(status, node));
         node.is_none().then(|| format!("node-{} has not joined", index + 1))
     })
@@ -131,10 +127,7 @@ async fn restart(cluster: &mut DevCluster) -> Result<(), StepError> {
     reconnect(cluster, &endpoints).await?;
     for index in unjoined {
         // Only a leader can admit a node.
-        status::wait_until(cluster, STARTUP_TIMEOUT, |status, _| {
-            (status.leader == 0).then(|| "there is no leader".to_owned())
-        })
-        .await?;
+        status::wait_until(cluster, |status, _| (status.leader == 0).then(|| "there is no leader".to_owned())).await?;
         join(cluster, index).await?;
     }
     cluster.connect(cluster.endpoints()?).await
@@ -142,7 +135,7 @@ async fn restart(cluster: &mut DevCluster) -> Result<(), StepError> {
 
 /// Connects to the nodes, retrying while they unseal.
 async fn reconnect(cluster: &mut DevCluster, endpoints: &[Address]) -> Result<(), StepError> {
-    poll_until(STARTUP_TIMEOUT, async || {
+    poll_until(WAIT_TIMEOUT, async || {
         cluster.check_running()?;
         let connected = cluster.connect(endpoints.to_vec()).await;
         Ok(connected.map_or_else(|error| PollResult::Pending(error.to_string()), PollResult::Ready))
@@ -164,12 +157,12 @@ async fn enroll_agent(cluster: &mut DevCluster) -> Result<(), StepError> {
     let file = if is_enrolled {
         None
     } else {
-        status::wait_until(cluster, STARTUP_TIMEOUT, |status, _| status::inactive_authority(status)).await?;
+        status::wait_until(cluster, |status, _| status::inactive_authority(status)).await?;
         Some(write_join_token(cluster, JoinTokenKind::Agent, AGENT).await?)
     };
     cluster.start_agent(file.clone())?;
     let name = format!("agents/{AGENT}");
-    poll_until(STARTUP_TIMEOUT, async || {
+    poll_until(WAIT_TIMEOUT, async || {
         cluster.check_running()?;
         let agents = cluster.client()?.agents().list(ListAgentsRequest::default()).await?.agents;
         let is_listed = agents.iter().any(|agent| agent.name == name && !agent.revoked);

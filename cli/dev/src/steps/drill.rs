@@ -17,7 +17,7 @@ use types::{Millis, Reason};
 use super::super::dev_cluster::DevCluster;
 use super::super::report::{StepOutcome, format_elapsed, wrap};
 use super::super::step_error::{StepError, allow_existing};
-use super::super::wait::{PollResult, poll_until};
+use super::super::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 use super::super::workload::WorkloadEvent;
 use super::super::workload_process::Workload;
 use super::grant::grant_decrypter;
@@ -30,9 +30,6 @@ const CANARY_KEY_ID: &str = "legacy-master";
 const RULE: &str = "rules/canary-key";
 const WINDOW: &str = "windows/dev-drill";
 const WINDOW_DURATION: Millis = Millis::from_secs(300);
-/// Maximum wait from the attack until the response is in effect everywhere. A detector that has just started first
-/// evaluates the records of earlier runs.
-const CONTAINMENT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Pause between two queries of the findings. Each query is an audit record that the detector must evaluate.
 const QUERY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -164,7 +161,7 @@ async fn prepare_drill(cluster: &DevCluster, workload: &str) -> Result<String, S
 
 /// Waits for an open finding about `subject` whose response every node and agent enforces.
 async fn wait_for_containment(cluster: &mut DevCluster, subject: &str) -> Result<Finding, StepError> {
-    poll_until(CONTAINMENT_TIMEOUT, async || {
+    poll_until(WAIT_TIMEOUT, async || {
         cluster.check_running()?;
         tokio::time::sleep(QUERY_PAUSE).await;
         let findings = list_findings(cluster).await?;

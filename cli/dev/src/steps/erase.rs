@@ -1,8 +1,6 @@
 //! Step 9: encrypts a customer's data with the customer's own key, and erases that key. Checks that the data no longer
 //! decrypts, and verifies the signed receipt.
 
-use std::time::Duration;
-
 use audit::note::NoteVerifier;
 use audit::receipt::Receipt;
 use chancery_client::Client;
@@ -18,13 +16,11 @@ use types::Reason;
 use super::super::dev_cluster::DevCluster;
 use super::super::report::StepOutcome;
 use super::super::step_error::StepError;
-use super::super::wait::{PollResult, poll_until};
+use super::super::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 use super::PARENT;
 
 const SUBJECT_ID: &str = "customer-42";
 const ADDRESS: &[u8] = b"1 Main Street";
-/// Maximum wait for every node to erase the key from its disk.
-const ERASURE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> {
     let (client, node) = (cluster.client()?, cluster.first_node_client()?);
@@ -83,7 +79,7 @@ async fn decrypt(node: &Client, ciphertext: &[u8]) -> Result<SubjectDecryptResul
 
 /// Waits until every node has erased the key, and verifies the receipt with the cluster's public key.
 async fn wait_for_receipt(client: &Client, name: &str) -> Result<Receipt, StepError> {
-    let note = poll_until(ERASURE_TIMEOUT, async || {
+    let note = poll_until(WAIT_TIMEOUT, async || {
         let request = GetErasureReceiptRequest { name: name.to_owned(), subject_id: SUBJECT_ID.to_owned() };
         let response = client.subjects().get_receipt(request).await?;
         Ok(match response.receipt.is_empty() {

@@ -1,7 +1,7 @@
 //! Step 19: kills the leader under load. Checks that no acknowledged write is lost, clients see no errors, a new leader
 //! is elected, and the killed node catches up after a restart.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use chancery_client::envelope::{KeyProvider as _, KmsKeyProvider};
 use chancery_client::proto::cluster::v1::ClusterStatus;
@@ -12,12 +12,10 @@ use super::super::report::StepOutcome;
 use super::super::sample::sample_binding;
 use super::super::status;
 use super::super::step_error::StepError;
-use super::super::wait::{PollResult, poll_until};
+use super::super::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 use super::load::{Counts, Load};
 use super::{KEY, ROTATION_PERIOD_SECS, rotate};
 
-/// Time limit for an election and the first write after it, or for a node to rejoin.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Minimum numbers of successful requests before and after the kill, so that zero errors is a meaningful result.
 const DECRYPTS_MIN: u64 = 20;
 const SVIDS_MIN: u64 = 3;
@@ -58,7 +56,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
 }
 
 async fn wait_for_status(cluster: &mut DevCluster) -> Result<ClusterStatus, StepError> {
-    status::wait_until(cluster, FAILOVER_TIMEOUT, |_, _| None).await
+    status::wait_until(cluster, |_, _| None).await
 }
 
 async fn kill(cluster: &mut DevCluster, old_leader: usize) -> Result<(), StepError> {
@@ -69,7 +67,7 @@ async fn kill(cluster: &mut DevCluster, old_leader: usize) -> Result<(), StepErr
 
 /// Waits until enough requests have succeeded since the counts in `since`.
 async fn wait_for_traffic(cluster: &mut DevCluster, load: &Load, since: &Counts) -> Result<(), StepError> {
-    poll_until(FAILOVER_TIMEOUT, async || {
+    poll_until(WAIT_TIMEOUT, async || {
         cluster.check_running()?;
         let now = load.counts();
         now.check()?;
@@ -93,7 +91,7 @@ async fn wait_for_write(cluster: &mut DevCluster) -> Result<(), StepError> {
         request_id: chancery_client::api::request_id(),
         ..Default::default()
     };
-    poll_until(FAILOVER_TIMEOUT, async || {
+    poll_until(WAIT_TIMEOUT, async || {
         cluster.check_running()?;
         Ok(match cluster.client()?.keys().update(request.clone()).await {
             Ok(_) => PollResult::Ready(()),
@@ -104,7 +102,7 @@ async fn wait_for_write(cluster: &mut DevCluster) -> Result<(), StepError> {
 }
 
 async fn wait_for_new_leader(cluster: &mut DevCluster, old: u64) -> Result<ClusterStatus, StepError> {
-    status::wait_until(cluster, FAILOVER_TIMEOUT, |status, _| {
+    status::wait_until(cluster, |status, _| {
         let leader = status.leader;
         (leader == 0 || leader == old).then(|| format!("no new leader (status reports node-{leader})"))
     })
@@ -123,7 +121,7 @@ async fn check_version_exists(cluster: &DevCluster, acknowledged: u32) -> Result
 /// Waits until the restarted node has applied every Raft log entry that was committed when this function was called.
 async fn wait_for_catch_up(cluster: &mut DevCluster, index: usize) -> Result<(), StepError> {
     let committed = wait_for_status(cluster).await?.commit_index;
-    status::wait_until(cluster, FAILOVER_TIMEOUT, |status, nodes| {
+    status::wait_until(cluster, |status, nodes| {
         let node = nodes.get(index).and_then(|node| status::find_node(status, node));
         let applied = node.map_or(0, |node| node.applied_index);
         let lag =
@@ -136,7 +134,7 @@ async fn wait_for_catch_up(cluster: &mut DevCluster, index: usize) -> Result<(),
 
 /// Waits until the restarted node decrypts the sample from its own state.
 async fn wait_for_decrypt(cluster: &mut DevCluster, index: usize) -> Result<(), StepError> {
-    poll_until(FAILOVER_TIMEOUT, async || {
+    poll_until(WAIT_TIMEOUT, async || {
         cluster.check_running()?;
         let node = cluster.nodes.get(index).ok_or_else(|| StepError::new("the killed node is not in the node list"))?;
         let (keys, sample) = (KmsKeyProvider::decrypt_only(cluster.node_client(node)?), cluster.sample()?);

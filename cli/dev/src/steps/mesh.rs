@@ -1,7 +1,5 @@
 //! Step 14: applies a policy for calls between the two workloads. Each asks the agent about its caller, as Envoy does.
 
-use std::time::Duration;
-
 use chancery_client::proto::access::v1::{ApplyPoliciesRequest, PolicyChanges};
 use chancery_client::proto::audit::v1::SearchRequest;
 use cli_common::input::values;
@@ -10,14 +8,11 @@ use types::Action;
 use super::super::dev_cluster::DevCluster;
 use super::super::report::StepOutcome;
 use super::super::step_error::StepError;
-use super::super::wait::{PollResult, poll_until};
+use super::super::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 use super::super::workload::WorkloadEvent;
 use super::super::workload_process::Workload;
 use super::PARENT;
 use super::register::{WORKLOADS, program, spiffe_id};
-
-/// Maximum wait for the policy to reach the agent, and for the agent to report a denial.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
     let ([frontend, backend], started) = (WORKLOADS, values::now());
@@ -34,7 +29,7 @@ forbid (principal == Workload::"{back_id}", action in Action::"mesh", resource =
     let request = ApplyPoliciesRequest { parent: PARENT.to_owned(), changes, ..Default::default() };
     cluster.client()?.policies().apply(request).await?;
 
-    poll_until(PROPAGATION_TIMEOUT, async || {
+    poll_until(WAIT_TIMEOUT, async || {
         Ok(match call(cluster, frontend, backend).await? {
             WorkloadEvent::Allowed => PollResult::Ready(()),
             other => PollResult::Pending(format!("{frontend} → {backend}: {other:?}")),
@@ -54,7 +49,7 @@ forbid (principal == Workload::"{back_id}", action in Action::"mesh", resource =
         }),
         ..Default::default()
     };
-    let policy = poll_until(PROPAGATION_TIMEOUT, async || {
+    let policy = poll_until(WAIT_TIMEOUT, async || {
         let records = cluster.client()?.audit().search(search.clone()).await?.records;
         let denial = records.iter().find(|record| record.detail.get("peer") == Some(&back_id));
         let policy = denial.and_then(|record| record.detail.get("policy")).cloned();

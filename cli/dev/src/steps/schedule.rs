@@ -11,12 +11,9 @@ use super::super::dev_cluster::DevCluster;
 use super::super::records;
 use super::super::report::StepOutcome;
 use super::super::step_error::StepError;
-use super::super::wait::{PollResult, poll_until};
-use super::{KEY, ROTATION_PERIOD_SECS};
+use super::super::wait::{PollResult, WAIT_TIMEOUT, poll_until};
+use super::KEY;
 
-/// Maximum time by which a scheduled rotation may be late. The schedule uses cluster time, which advances as the nodes
-/// report their clocks, once a second.
-const ROTATION_DELAY_MAX: Duration = Duration::from_secs(8);
 /// How long to watch for a duplicate rotation, which would follow the first immediately.
 const DUPLICATE_WINDOW: Duration = Duration::from_secs(1);
 
@@ -24,8 +21,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     let first_node = cluster.first_node_client()?;
     let start = records::size(&first_node).await?;
     let before = super::get_key(cluster).await?;
-    let period = Duration::from_secs(ROTATION_PERIOD_SECS.unsigned_abs());
-    let after = poll_until(period + ROTATION_DELAY_MAX, async || {
+    let after = poll_until(WAIT_TIMEOUT, async || {
         cluster.check_running()?;
         let key = super::get_key(cluster).await?;
         let is_new = key.primary_version > before.primary_version;

@@ -26,10 +26,8 @@ use self::traffic::TrafficArgs;
 use crate::dev_cluster::PARENT;
 use crate::report::print_line;
 use crate::step_error::StepError;
-use crate::wait::{PollResult, poll_until};
+use crate::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 
-/// Maximum wait for the first SVID. A new registration entry normally reaches the agent within milliseconds.
-const SVID_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between the calls of a hostile workload that is not contained yet.
 const ATTACK_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum size of the peer's message.
@@ -218,7 +216,7 @@ pub(super) async fn fetch(socket: &Path, id: Option<&SpiffeId>) -> Result<X509Sv
 
 /// Retries until the registration has reached the agent, then reports and returns the SVID.
 async fn wait_for_svid(socket: &Path, id: Option<&SpiffeId>) -> Result<X509Svid, StepError> {
-    let svid = poll_until(SVID_TIMEOUT, async || match fetch(socket, id).await {
+    let svid = poll_until(WAIT_TIMEOUT, async || match fetch(socket, id).await {
         Ok(svid) => Ok(PollResult::Ready(svid)),
         Err(error @ (WorkloadError::Refused(_) | WorkloadError::SvidNotFound(_))) => {
             Ok(PollResult::Pending(error.to_string()))

@@ -1,5 +1,6 @@
 //! Step 5: checks that a manual rotation adds exactly one version and one audit record.
 
+use chancery_client::proto::audit::v1::Record;
 use chancery_client::proto::kms::v1::RotateKeyRequest;
 use types::Reason;
 
@@ -7,11 +8,8 @@ use super::super::dev_cluster::DevCluster;
 use super::super::records;
 use super::super::report::StepOutcome;
 use super::super::step_error::StepError;
+use super::super::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 use super::KEY;
-
-/// Maximum number of attempts. A scheduled rotation may occur between reading the key and rotating it, but not three
-/// times in a row.
-const ATTEMPTS_MAX: usize = 3;
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
     let first_node = cluster.first_node_client()?;
@@ -20,7 +18,9 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     StepError::ensure(after == before + 1, || {
         format!("rotation went from v{before} to v{after}, expected one new version")
     })?;
-    let audit_records = records::find(&first_node, start, |record| record.request_id == request_id).await?;
+    // The client also sends a slow request to another node. That copy changes nothing, but it gets its own record.
+    let is_original = |record: &Record| record.request_id == request_id && !record.detail.contains_key("repeats_entry");
+    let audit_records = records::find(&first_node, start, is_original).await?;
     let versions: Vec<_> = audit_records.iter().filter_map(|record| records::added_version(record, KEY)).collect();
     StepError::ensure(versions == [after] && audit_records.len() == 1, || {
         format!("expected one audit record for the rotation, found {} for versions {versions:?}", audit_records.len())
@@ -38,7 +38,7 @@ pub(crate) struct Rotation {
 /// Rotates the key, using its etag so that the previous primary version is known exactly.
 pub(crate) async fn rotate(cluster: &DevCluster) -> Result<Rotation, StepError> {
     let keys = cluster.client()?.keys();
-    for _ in 0..ATTEMPTS_MAX {
+    poll_until(WAIT_TIMEOUT, async || {
         let current = super::get_key(cluster).await?;
         // A new etag makes this a different request, so it needs a new request ID.
         let request_id = chancery_client::api::request_id();
@@ -49,10 +49,17 @@ pub(crate) async fn rotate(cluster: &DevCluster) -> Result<Rotation, StepError> 
             ..Default::default()
         };
         match keys.rotate(request).await {
-            Ok(key) => return Ok(Rotation { before: current.primary_version, after: key.primary_version, request_id }),
-            Err(error) if error.reason() == Some(Reason::PreconditionFailed) => {}
-            Err(error) => return Err(error.into()),
+            Ok(key) => Ok(PollResult::Ready(Rotation {
+                before: current.primary_version,
+                after: key.primary_version,
+                request_id,
+            })),
+            // A scheduled rotation occurred between reading the key and rotating it.
+            Err(error) if error.reason() == Some(Reason::PreconditionFailed) => {
+                Ok(PollResult::Pending(error.to_string()))
+            }
+            Err(error) => Err(error.into()),
         }
-    }
-    Err(StepError::new("the key was modified concurrently three times in a row"))
+    })
+    .await
 }

@@ -20,7 +20,10 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
         destination_context: context,
         ..Default::default()
     };
-    let rewrapped = cluster.client()?.crypto().re_encrypt(request).await?;
+    // A node uses keys from its own state, which may not have the rotation yet.
+    let client = cluster.client()?;
+    let index = client.last_index().ok_or_else(|| StepError::new("no response had an index token"))?;
+    let rewrapped = client.with_min_index(index).crypto().re_encrypt(request).await?;
     let (from, to) = (rewrapped.source_version, rewrapped.version);
     StepError::ensure(rewrapped.key == KEY && from == sample.version && to > from, || {
         format!("unexpected rewrap from v{from} to v{to} of {}", rewrapped.key)

@@ -24,12 +24,13 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     if cluster.nodes.len() == 1 {
         return Ok(StepOutcome::Skipped("a single node cannot fail over".to_owned()));
     }
-    let before = wait_for_status(cluster).await?;
-    let old_leader = status::leader_index(cluster, &before)?;
     let load = Load::start(cluster).await?;
     wait_for_traffic(cluster, &load, &Counts::default()).await?;
     let acknowledged = rotate::rotate(cluster).await?.after;
 
+    // On a busy machine, starting the load can cause an election, so look up the leader last.
+    let before = wait_for_leader(cluster).await?;
+    let old_leader = status::leader_index(cluster, &before)?;
     kill(cluster, old_leader).await?;
     let killed_at = Instant::now();
     let counts_at_kill = load.counts();
@@ -55,8 +56,8 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     )))
 }
 
-async fn wait_for_status(cluster: &mut DevCluster) -> Result<ClusterStatus, StepError> {
-    status::wait_until(cluster, |_, _| None).await
+async fn wait_for_leader(cluster: &mut DevCluster) -> Result<ClusterStatus, StepError> {
+    status::wait_until(cluster, |status, _| (status.leader == 0).then(|| "there is no leader".to_owned())).await
 }
 
 async fn kill(cluster: &mut DevCluster, old_leader: usize) -> Result<(), StepError> {
@@ -120,7 +121,7 @@ async fn check_version_exists(cluster: &DevCluster, acknowledged: u32) -> Result
 
 /// Waits until the restarted node has applied every Raft log entry that was committed when this function was called.
 async fn wait_for_catch_up(cluster: &mut DevCluster, index: usize) -> Result<(), StepError> {
-    let committed = wait_for_status(cluster).await?.commit_index;
+    let committed = wait_for_leader(cluster).await?.commit_index;
     status::wait_until(cluster, |status, nodes| {
         let node = nodes.get(index).and_then(|node| status::find_node(status, node));
         let applied = node.map_or(0, |node| node.applied_index);

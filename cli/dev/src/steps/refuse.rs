@@ -8,15 +8,25 @@ use types::Reason;
 use super::super::dev_cluster::DevCluster;
 use super::super::report::StepOutcome;
 use super::super::step_error::StepError;
+use super::super::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 use super::super::workload::WorkloadEvent;
 use super::super::workload_process::Workload;
 use super::register::{WORKLOADS, spiffe_id};
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
-    let mut unregistered = Workload::start(cluster.program(), &cluster.agent_socket(), &["fetch"])?;
-    let outcome = evaluate(unregistered.next_event().await?)?;
-    unregistered.wait().await?;
-    Ok(outcome)
+    poll_until(WAIT_TIMEOUT, async || {
+        let mut unregistered = Workload::start(cluster.program(), &cluster.agent_socket(), &["fetch"])?;
+        let event = unregistered.next_event().await?;
+        unregistered.wait().await?;
+        match event {
+            // This stands for `Unavailable`, which the agent returns if hashing the executable takes too long.
+            WorkloadEvent::Refused { reason } if reason == Reason::NoQuorum.as_str() => {
+                Ok(PollResult::Pending("the agent is unavailable".to_owned()))
+            }
+            event => evaluate(event).map(PollResult::Ready),
+        }
+    })
+    .await
 }
 
 fn evaluate(event: WorkloadEvent) -> Result<StepOutcome, StepError> {

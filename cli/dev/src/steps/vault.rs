@@ -1,23 +1,27 @@
 //! Step 18: mounts `transit` and `pki` in the Vault-compatible API. Encrypts and decrypts through that API as a Vault
 //! client does, and checks that the native API decrypts the same ciphertext.
 
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::proto::access::v1::CreateAccessTokenRequest;
 use chancery_client::proto::compat::v1::{CreateMountRequest, Mount, MountType};
 use chancery_client::proto::kms::v1::{DecryptRequest, ListKeysRequest};
 use serde_json::{Value, json};
-use transport::https::{self, GetRequest};
+use transport::https::{self, GetRequest, HttpsError};
 
 use super::super::dev_cluster::DevCluster;
 use super::super::report::StepOutcome;
 use super::super::step_error::{StepError, allow_existing};
+use super::super::wait::{PollResult, WAIT_TIMEOUT, poll_until};
 use super::{PARENT, pki};
 
 /// A name that Vault allows, and that is not a valid resource name.
 const KEY_NAME: &str = "Cards_v1";
 const PLAINTEXT: &[u8] = b"4111 1111 1111 1111";
 const RESPONSE_BYTES_MAX: usize = 64 * 1_024;
+const SERVICE_UNAVAILABLE: u16 = 503;
 
 pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> {
     mount_transit(cluster).await?;
@@ -77,8 +81,19 @@ async fn create_mount(cluster: &DevCluster, mount: Mount) -> Result<(), StepErro
 async fn call(cluster: &DevCluster, token: &str, route: &str, body: Value, field: &str) -> Result<String, StepError> {
     let url = format!("{}/v1/transit/{route}/{KEY_NAME}", cluster.vault_url()?);
     let tls = https::tls_from_roots(cluster.api_roots().await?.into_iter().map(Into::into))?;
-    let request = GetRequest { url: &url, tls, bearer_token: Some(token), max_bytes: RESPONSE_BYTES_MAX };
-    let response = https::post_json_direct(request, body.to_string().into_bytes()).await?;
+    // Like a Vault client, retry if the node is unavailable, for example during an election.
+    let response = poll_until(WAIT_TIMEOUT, async || {
+        let request =
+            GetRequest { url: &url, tls: Arc::clone(&tls), bearer_token: Some(token), max_bytes: RESPONSE_BYTES_MAX };
+        Ok(match https::post_json_direct(request, body.to_string().into_bytes()).await {
+            Ok(response) if response.status == SERVICE_UNAVAILABLE => {
+                PollResult::Pending(format!("{url}: {}", String::from_utf8_lossy(&response.body)))
+            }
+            Err(error @ HttpsError::TimedOut) => PollResult::Pending(format!("{url}: {error}")),
+            result => PollResult::Ready(result?),
+        })
+    })
+    .await?;
     let reply: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let value = reply.get("data").and_then(|data| data.get(field)?.as_str());
     value.map(str::to_owned).ok_or_else(|| StepError::new(format!("{url} returned {}: {reply}", response.status)))

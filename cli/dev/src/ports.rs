@@ -146,9 +146,12 @@ mod tests {
 
     #[test]
     fn port_in_use_is_reported() {
-        let ports = *Ports::choose_from(1, 1).expect("chooses").first().expect("should be present");
+        // Only port 0 is certain to be free.
+        let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let ports = Ports { api: any, peer: any, health: any, web: any };
         assert_eq!(ports.first_in_use(), None);
-        let _listener = TcpListener::bind(ports.peer).expect("binds");
-        assert_eq!(ports.first_in_use(), Some(ports.peer));
+        let listener = TcpListener::bind(any).expect("binds");
+        let peer = listener.local_addr().expect("bound");
+        assert_eq!(Ports { peer, ..ports }.first_in_use(), Some(peer));
     }
 }

@@ -188,8 +188,9 @@ mod tests {
         drop(first);
         assert!(!path.exists());
 
-        drop(std::os::unix::net::UnixListener::bind(&path).expect("binds"));
-        assert!(path.exists(), "the standard library should leave the socket file behind");
+        // This socket never listens. A listener could stay open in a child process that another test is starting.
+        tokio::net::UnixSocket::new_stream().expect("creates").bind(&path).expect("binds");
+        assert!(path.exists(), "closing a socket should leave its file behind");
         drop(Socket::bind(&path).expect("a stale socket should be replaced"));
 
         fs::write(&path, "precious").expect("writes");

@@ -3,7 +3,6 @@
 //! The agent generates a key, proves possession of it, and registers it with the cluster by presenting a single-use
 //! join token or attestation evidence. From then on the key alone authenticates the agent.
 
-use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,9 +11,9 @@ use crypto::SecretBytes;
 use parking_lot::Mutex;
 use proto::ca::v1::RedeemTokenRequest;
 use proto::cluster::v1::WhoAmIRequest;
-use rustix::fs::FlockOperation;
 use transport::credentials::{CredentialsDir, Profile, Protection};
 use transport::join_token::{JoinToken, TokenKind};
+use transport::private_file::FileLock;
 use transport::tls::Identity;
 use types::{AgentName, ClusterId, Reason, SpkiHash};
 
@@ -48,7 +47,7 @@ pub(crate) struct Enrollment {
     cache: Arc<Cache>,
     /// The lock on the data directory, held while the agent runs. Two agents that shared the directory would look like
     /// one to the cluster.
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl Enrollment {
@@ -283,15 +282,10 @@ async fn attest(client: &Client, attestation: &Attestation, identity: &Identity)
     }
 }
 
-fn lock(dir: &CredentialsDir) -> Result<File, AgentError> {
+fn lock(dir: &CredentialsDir) -> Result<FileLock, AgentError> {
     let path = dir.path().join(LOCK_FILE);
-    let lock_error = |source: std::io::Error| AgentError::Lock { path: path.clone(), source };
-    let file = File::create(&path).map_err(lock_error)?;
-    match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(file),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(AgentError::AlreadyRunning { dir: dir.path().to_owned() }),
-        Err(error) => Err(lock_error(error.into())),
-    }
+    let lock = FileLock::try_acquire(&path).map_err(|source| AgentError::Lock { path: path.clone(), source })?;
+    lock.ok_or_else(|| AgentError::AlreadyRunning { dir: dir.path().to_owned() })
 }
 
 /// The agent starts unattended, so its key is stored unencrypted in a file that only the agent can read.

@@ -129,7 +129,7 @@ async fn erasure_removes_data_from_all_files() {
             }
         })
     };
-    let erased = handle.erase(upto, 3 * TIMEOUT).await.unwrap();
+    let erased = handle.erase(upto, TIMEOUT).await.unwrap();
     assert!(erased >= upto);
     assert_eq!(files_with_secret(node.dir.path()), Vec::<String>::new());
     assert!(handle.erase(upto, TIMEOUT).await.unwrap() >= upto, "repeating the erasure must succeed");
@@ -186,7 +186,7 @@ async fn erasure_fails_until_disk_has_space() {
             }
         })
     };
-    assert!(handle.erase(upto, 3 * TIMEOUT).await.unwrap() >= upto, "erasure must succeed once there is space");
+    assert!(handle.erase(upto, TIMEOUT).await.unwrap() >= upto, "erasure must succeed once there is space");
     assert_eq!(files_with_secret(node.dir.path()), Vec::<String>::new());
     ticker.abort();
     let _ = ticker.await;

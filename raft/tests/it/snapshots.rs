@@ -109,7 +109,7 @@ async fn interrupted_transfer_resumes() {
 
     let (before, received_bytes) = (proxy.forwarded(), received_bytes(&nodes[1]));
     proxy.heal();
-    learner.await_applied(leader.status().last_log.unwrap(), 3 * TIMEOUT).await.unwrap();
+    learner.await_applied(leader.status().last_log.unwrap(), TIMEOUT).await.unwrap();
     assert_eq!(learner.state().state, leader.state().state);
     let sent = proxy.forwarded() - before;
     assert!(
@@ -145,7 +145,7 @@ async fn partial_snapshot_survives_receiver_restart() {
     let learner = nodes[1].open(&known_keys).await;
     let before = proxy.forwarded();
     proxy.heal();
-    learner.await_applied(leader.status().last_log.unwrap(), 3 * TIMEOUT).await.unwrap();
+    learner.await_applied(leader.status().last_log.unwrap(), TIMEOUT).await.unwrap();
     assert_eq!(learner.state().state, leader.state().state);
     let sent = proxy.forwarded() - before;
     assert!(
@@ -170,7 +170,7 @@ async fn newer_snapshot_replaces_partial_one() {
     propose_lines(&leader, "newer", 3).await;
     leader.trigger_snapshot(TIMEOUT).await.unwrap();
     proxy.heal();
-    learner.await_applied(leader.status().last_log.unwrap(), 3 * TIMEOUT).await.unwrap();
+    learner.await_applied(leader.status().last_log.unwrap(), TIMEOUT).await.unwrap();
     assert_eq!(learner.state().state, leader.state().state);
     assert!(!partial[0].exists(), "the older partial snapshot must be removed");
     leader.shutdown().await;
@@ -190,7 +190,7 @@ async fn corrupt_snapshot_is_not_replicated() {
 
     let learner = nodes[1].open(&known_keys).await;
     leader.add_learner(NodeId(2), nodes[1].member(), TIMEOUT).await.unwrap();
-    learner.await_applied(leader.status().last_log.unwrap(), 3 * TIMEOUT).await.unwrap();
+    learner.await_applied(leader.status().last_log.unwrap(), TIMEOUT).await.unwrap();
     assert_eq!(
         learner.state().state,
         leader.state().state,

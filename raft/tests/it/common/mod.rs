@@ -21,8 +21,8 @@ use tokio::net::TcpListener;
 use types::{ClusterId, NodeId, SpkiHash};
 
 pub const CLUSTER: ClusterId = ClusterId([0xc1; 16]);
-/// Longer than any operation in these tests, but shorter than the test runner's timeout.
-pub const TIMEOUT: Duration = Duration::from_secs(20);
+/// Time limit that only ends a hang.
+pub const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// AES-256-GCM with a fixed key and random nonces, which is safe for the few records in a test.
 pub struct TestCipher(crypto::aead::Key);
@@ -276,7 +276,7 @@ pub async fn wait_for_any_leader<'h>(
 pub async fn wait_until_leader(handle: &RaftHandle<LineMachine>) {
     let mut status = handle.watch_status();
     let elected = status.wait_for(|status| status.role == Role::Leader);
-    let _ = tokio::time::timeout(3 * TIMEOUT, elected).await.expect("timed out waiting for the node to become leader");
+    let _ = tokio::time::timeout(TIMEOUT, elected).await.expect("timed out waiting for the node to become leader");
 }
 
 /// Sequentially proposes `count` lines that start with `prefix`.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::common::proxy::Proxy;
 use crate::common::{
-    KnownKeys, LineMachine, TIMEOUT, TestNode, lines, propose_lines, start_three_voters, wait_for_any_leader,
+    KnownKeys, LineMachine, TIMEOUT, TestNode, lines, propose_lines, set_candidate, start_three_voters,
     wait_until_leader,
 };
 use raft::{ChangeError, Member, ProposeError, RaftHandle, Role};
@@ -24,13 +24,15 @@ async fn failover_keeps_acknowledged_entries() {
     assert_eq!(lines(&handles[1]).len(), 20);
 
     handles[0].shutdown().await;
-    let leader = wait_for_any_leader(&handles[1..]).await;
-    assert_ne!(leader.status().node, NodeId(1));
+    set_candidate(&handles, NodeId(2));
+    let leader = &handles[1];
+    wait_until_leader(leader).await;
     let reply = leader.propose(b"second".to_vec(), TIMEOUT).await.unwrap().reply;
     assert_eq!(reply, b"21", "the reply must belong to this entry");
 
     // The old leader restarts from its disk and catches up.
     let restarted = nodes[0].open(&known_keys).await;
+    restarted.set_elections_enabled(false);
     restarted.read_index(TIMEOUT).await.unwrap();
     assert_eq!(lines(&restarted), lines(leader));
     assert_eq!(restarted.status().role, Role::Follower);
@@ -55,8 +57,9 @@ async fn full_restart_replays_log() {
     for node in &nodes {
         restarted.push(node.open(&known_keys).await);
     }
-    let leader = wait_for_any_leader(&restarted).await;
-    assert!(leader.status().term > term, "a restarted leader must be elected again");
+    set_candidate(&restarted, NodeId(1));
+    wait_until_leader(&restarted[0]).await;
+    assert!(restarted[0].status().term > term, "a restarted leader must be elected again");
     for handle in &restarted {
         handle.read_index(TIMEOUT).await.unwrap();
         assert_eq!(lines(handle), before);
@@ -85,6 +88,7 @@ async fn learner_joins_by_snapshot() {
     assert!(tokio::time::timeout(TIMEOUT, purged).await.is_ok(), "the log was not purged");
 
     let learner = nodes[1].open(&known_keys).await;
+    learner.set_elections_enabled(false);
     leader.add_learner(NodeId(2), nodes[1].member(), TIMEOUT).await.unwrap();
     let index = leader.status().last_log.unwrap();
     learner.await_applied(index, TIMEOUT).await.unwrap();
@@ -104,6 +108,7 @@ async fn learner_joins_by_snapshot() {
     learner.shutdown().await;
     drop(learner);
     let learner = nodes[1].open(&known_keys).await;
+    learner.set_elections_enabled(false);
     learner.read_index(TIMEOUT).await.unwrap();
     assert_eq!(learner.state().state, leader.state().state);
     leader.shutdown().await;
@@ -117,8 +122,12 @@ async fn transfers_leadership_and_removes_nodes() {
     let unknown = handles[0].transfer_leader(NodeId(9), TIMEOUT).await;
     assert!(matches!(unknown, Err(ChangeError::Refused(_))), "{unknown:?}");
 
+    // A transfer is ignored by a node that lacks entries.
+    handles[2].read_index(TIMEOUT).await.unwrap();
+    set_candidate(&handles, NodeId(3));
     handles[0].transfer_leader(NodeId(3), TIMEOUT).await.unwrap();
-    let leader = wait_for_any_leader(&handles[2..]).await;
+    let leader = &handles[2];
+    wait_until_leader(leader).await;
     // Transferring leadership to the current leader is a no-op.
     leader.transfer_leader(NodeId(3), TIMEOUT).await.unwrap();
     leader.propose(b"moved".to_vec(), TIMEOUT).await.unwrap();
@@ -143,6 +152,7 @@ async fn transfers_leadership_and_removes_nodes() {
 async fn leader_and_learner(nodes: &[TestNode; 2]) -> (RaftHandle<LineMachine>, RaftHandle<LineMachine>, Proxy) {
     let known_keys = KnownKeys::from_nodes(nodes);
     let (leader, learner) = (nodes[0].open(&known_keys).await, nodes[1].open(&known_keys).await);
+    learner.set_elections_enabled(false);
     leader.initialize(nodes[0].member(), TIMEOUT).await.unwrap();
     wait_until_leader(&leader).await;
     let proxy = Proxy::start(nodes[1].listener.local_addr().unwrap()).await;
@@ -173,14 +183,13 @@ async fn interrupted_voter_change_can_be_finished() {
     assert!(leader.membership().is_joint, "the joint configuration must be in the log");
 
     proxy.heal();
-    let leader = wait_for_any_leader([&leader, &learner]).await;
     leader.propose(b"committed, and the first step with it".to_vec(), TIMEOUT).await.unwrap();
     assert!(leader.membership().is_joint, "joint consensus must not end automatically");
     leader.finish_membership_change(TIMEOUT).await.unwrap();
     assert!(!leader.membership().is_joint);
     assert_eq!(leader.membership().voters.iter().copied().collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
     leader.finish_membership_change(TIMEOUT).await.expect("finishing again is a no-op");
-    for node in [leader, &learner] {
+    for node in [&leader, &learner] {
         node.shutdown().await;
     }
 }
@@ -212,6 +221,7 @@ async fn leader_being_removed_cannot_finish_change() {
     for node in &nodes {
         handles.push(node.open(&known_keys).await);
     }
+    set_candidate(&handles, NodeId(1));
     let proxy = Proxy::start(nodes[2].listener.local_addr().unwrap()).await;
     let third = Member { address: proxy.address.to_string(), ..nodes[2].member() };
     handles[0].initialize(nodes[0].member(), TIMEOUT).await.unwrap();
@@ -226,14 +236,16 @@ async fn leader_being_removed_cannot_finish_change() {
     assert_eq!(removed, Err(ChangeError::NoQuorum));
     assert!(handles[0].membership().is_joint);
     proxy.heal();
-    let leader = wait_for_any_leader(&handles).await;
-    if leader.status().node != NodeId(2) {
-        leader.transfer_leader(NodeId(2), TIMEOUT).await.unwrap();
-        wait_until_leader(&handles[1]).await;
-    }
+    // A transfer is ignored by a node that lacks entries.
+    handles[1].read_index(TIMEOUT).await.unwrap();
+    set_candidate(&handles, NodeId(2));
+    handles[0].transfer_leader(NodeId(2), TIMEOUT).await.unwrap();
+    wait_until_leader(&handles[1]).await;
     let finished = handles[1].finish_membership_change(TIMEOUT).await;
     assert!(matches!(finished, Err(ChangeError::Refused(_))), "{finished:?}");
 
+    handles[0].read_index(TIMEOUT).await.unwrap();
+    set_candidate(&handles, NodeId(1));
     handles[1].transfer_leader(NodeId(1), TIMEOUT).await.unwrap();
     wait_until_leader(&handles[0]).await;
     handles[0].finish_membership_change(TIMEOUT).await.unwrap();

@@ -9,9 +9,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::common::{
-    KnownKeys, LineMachine, TIMEOUT, TestNode, lines, propose_lines, wait_for_any_leader, wait_until_leader,
+    KnownKeys, LineMachine, TIMEOUT, TestNode, lines, propose_lines, set_candidate, wait_for_any_leader,
+    wait_until_leader,
 };
 use raft::{Config, DiskSpace, DiskThresholds, ProposeError, RaftHandle, Role};
+use types::NodeId;
 
 const MIB: u64 = 1_024 * 1_024;
 
@@ -136,13 +138,17 @@ async fn full_node_yields_leadership_without_blocking_cluster() {
     wait_until_leader(&handles[0]).await;
     for node in &nodes[1..] {
         handles.push(node.open(&known_keys).await);
+        set_candidate(&handles, NodeId(1));
         handles[0].add_learner(node.id, node.member(), TIMEOUT).await.unwrap();
         handles[0].promote(node.id, TIMEOUT).await.unwrap();
     }
     propose_lines(&handles[0], "before", 5).await;
 
+    // The full node chooses its successor. If that transfer times out, the others must be able to hold an election.
+    handles[1..].iter().for_each(|handle| handle.set_elections_enabled(true));
     disk.fill_leaving(5 * MIB);
     let leader = wait_for_any_leader(&handles[1..]).await;
+    set_candidate(&handles, leader.status().node);
     propose_lines(leader, "by another", 5).await;
     wait_for_disk_space(&handles[0], DiskSpace::Low).await;
 

@@ -239,6 +239,7 @@ async fn node_with_corrupt_snapshots_fetches_from_peer() {
     let known_members =
         Members { all: nodes.iter().map(|node| (node.id, node.member())).collect(), ..Members::default() };
     let repaired = nodes[2].open_with_members(config, &known_keys, known_members).await.unwrap();
+    repaired.set_elections_enabled(false);
     repaired.read_index(TIMEOUT).await.unwrap();
     assert_eq!(lines(&repaired), lines(&handles[0]));
 

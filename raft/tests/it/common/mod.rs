@@ -243,7 +243,7 @@ impl KnownKeys {
     }
 }
 
-/// Starts a cluster of three voters, initialized on the first node.
+/// Starts a cluster of three voters. The first node is the leader, and the only candidate.
 pub async fn start_three_voters() -> (Vec<TestNode>, KnownKeys, Vec<RaftHandle<LineMachine>>) {
     let nodes = vec![TestNode::new(1).await, TestNode::new(2).await, TestNode::new(3).await];
     let known_keys = KnownKeys::from_nodes(&nodes);
@@ -251,6 +251,7 @@ pub async fn start_three_voters() -> (Vec<TestNode>, KnownKeys, Vec<RaftHandle<L
     for node in &nodes {
         handles.push(node.open(&known_keys).await);
     }
+    set_candidate(&handles, NodeId(1));
     handles[0].initialize(nodes[0].member(), TIMEOUT).await.unwrap();
     wait_until_leader(&handles[0]).await;
     for node in &nodes[1..] {
@@ -258,6 +259,14 @@ pub async fn start_three_voters() -> (Vec<TestNode>, KnownKeys, Vec<RaftHandle<L
         handles[0].promote(node.id, TIMEOUT).await.unwrap();
     }
     (nodes, known_keys, handles)
+}
+
+/// Lets only node `id` start an election on its own. Otherwise a leader whose threads stall for two seconds is replaced,
+/// and of two candidates, the first winner can be deposed at once.
+pub fn set_candidate<'h>(handles: impl IntoIterator<Item = &'h RaftHandle<LineMachine>>, id: NodeId) {
+    for handle in handles {
+        handle.set_elections_enabled(handle.status().node == id);
+    }
 }
 
 /// Waits until one of the nodes is the leader, and returns it.

@@ -1,12 +1,12 @@
 //! Multi-node tests in one process: replication, failover, restart, joining by snapshot, leadership transfer and
 //! removal.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "test helpers")]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "test helpers")]
 
 use std::time::Duration;
 
 use crate::common::proxy::Proxy;
 use crate::common::{
-    KnownKeys, LineMachine, TIMEOUT, TestNode, lines, propose_lines, set_candidate, start_three_voters,
+    KnownKeys, LineMachine, TIMEOUT, TestNode, lines, propose_lines, set_candidate, start_three_voters, wait_until,
     wait_until_leader,
 };
 use raft::{ChangeError, Member, ProposeError, RaftHandle, Role};
@@ -159,17 +159,12 @@ async fn leader_and_learner(nodes: &[TestNode; 2]) -> (RaftHandle<LineMachine>, 
     let member = Member { address: proxy.address.to_string(), ..nodes[1].member() };
     leader.add_learner(NodeId(2), member, TIMEOUT).await.unwrap();
     propose_lines(&leader, "line", 3).await;
-    learner.await_applied(leader.status().last_log.unwrap(), TIMEOUT).await.unwrap();
+    learner.await_applied(leader.state().applied, TIMEOUT).await.unwrap();
     (leader, learner, proxy)
 }
 
 async fn wait_for_responsiveness(leader: &RaftHandle<LineMachine>, expected: bool) {
-    let reached = async {
-        while leader.is_responsive(NodeId(2)) != expected {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, reached).await.expect("timed out waiting for the learner's responsiveness to change");
+    wait_until("the learner's responsiveness changes", || leader.is_responsive(NodeId(2)) == expected).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -180,7 +175,7 @@ async fn interrupted_voter_change_can_be_finished() {
     proxy.cut_after(0);
     let promoted = leader.promote(NodeId(2), Duration::from_millis(700)).await;
     assert_eq!(promoted, Err(ChangeError::NoQuorum));
-    assert!(leader.membership().is_joint, "the joint configuration must be in the log");
+    wait_until("the joint configuration is in the log", || leader.membership().is_joint).await;
 
     proxy.heal();
     leader.propose(b"committed, and the first step with it".to_vec(), TIMEOUT).await.unwrap();
@@ -232,9 +227,11 @@ async fn leader_being_removed_cannot_finish_change() {
     }
     // Remove node 2 while node 3 is unreachable, so that the joint configuration cannot be committed.
     proxy.cut_after(0);
-    let removed = handles[0].remove(NodeId(2), Duration::from_millis(700)).await;
-    assert_eq!(removed, Err(ChangeError::NoQuorum));
-    assert!(handles[0].membership().is_joint);
+    let is_joint = || handles[..2].iter().all(|handle| handle.membership().is_joint);
+    tokio::select! {
+        removed = handles[0].remove(NodeId(2), TIMEOUT) => panic!("the removal ended without node 3: {removed:?}"),
+        () = wait_until("the joint configuration is in the log", is_joint) => {}
+    }
     proxy.heal();
     // A transfer is ignored by a node that lacks entries.
     handles[1].read_index(TIMEOUT).await.unwrap();

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::common::{
-    KnownKeys, LineMachine, TIMEOUT, TestCipher, TestNode, lines, list_files, propose_lines, wait_until_leader,
+    KnownKeys, LineMachine, TIMEOUT, TestCipher, TestNode, lines, list_files, propose_lines, wait_until,
+    wait_until_leader,
 };
-use crate::snapshots::wait_until;
 use raft::{FileKind, Machine as _, OpenError, RaftHandle, RecordAuthError, RecordCipher};
 
 /// Counts how often a snapshot record with the line `round 0` is decrypted.

@@ -162,7 +162,7 @@ async fn full_node_yields_leadership_without_blocking_cluster() {
     assert!(handles[0].status().last_log < leader.status().last_log, "the full node must lag behind the leader");
 
     disk.free_space();
-    handles[0].await_applied(leader.status().applied.unwrap(), TIMEOUT).await.unwrap();
+    handles[0].await_applied(leader.state().applied, TIMEOUT).await.unwrap();
     assert_eq!(handles[0].state().state, leader.state().state);
     wait_for_disk_space(&handles[0], DiskSpace::Sufficient).await;
     for handle in &handles {

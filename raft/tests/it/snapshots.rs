@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::common::proxy::Proxy;
 use crate::common::{
-    KnownKeys, LineMachine, TIMEOUT, TestNode, lines, propose_lines, start_three_voters, wait_until_leader,
+    KnownKeys, LineMachine, TIMEOUT, TestNode, lines, propose_lines, start_three_voters, wait_until, wait_until_leader,
 };
 use raft::{Member, Members, OpenError, RaftHandle};
 use types::NodeId;
@@ -57,15 +57,6 @@ fn incoming_files(node: &TestNode) -> Vec<PathBuf> {
 /// Returns the size in bytes of the complete chunks received so far.
 fn received_bytes(node: &TestNode) -> u64 {
     incoming_files(node).first().map_or(0, |path| fs::metadata(path).unwrap().len() / CHUNK_BYTES * CHUNK_BYTES)
-}
-
-pub(crate) async fn wait_until(description: &str, condition: impl Fn() -> bool) {
-    let poll = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out waiting until {description}"));
 }
 
 /// Adds the learner and waits until the proxy has interrupted the snapshot transfer.
@@ -211,8 +202,8 @@ async fn node_with_corrupt_snapshots_fetches_from_peer() {
     let (nodes, known_keys, handles) = crate::common::start_three_voters().await;
     for round in 0..3 {
         propose_lines(&handles[0], &format!("round {round}"), 10).await;
-        handles[2].await_applied(handles[0].status().applied.unwrap(), TIMEOUT).await.unwrap();
         for handle in &handles {
+            handle.await_applied(handles[0].state().applied, TIMEOUT).await.unwrap();
             handle.trigger_snapshot(TIMEOUT).await.unwrap();
         }
     }

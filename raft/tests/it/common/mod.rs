@@ -261,8 +261,8 @@ pub async fn start_three_voters() -> (Vec<TestNode>, KnownKeys, Vec<RaftHandle<L
     (nodes, known_keys, handles)
 }
 
-/// Lets only node `id` start an election on its own. Otherwise a leader whose threads stall for two seconds is replaced,
-/// and of two candidates, the first winner can be deposed at once.
+/// Lets only node `id` start an election on its own. Otherwise a leader whose threads stall for two seconds is
+/// replaced, and of two candidates, the first winner can be deposed at once.
 pub fn set_candidate<'h>(handles: impl IntoIterator<Item = &'h RaftHandle<LineMachine>>, id: NodeId) {
     for handle in handles {
         handle.set_elections_enabled(handle.status().node == id);
@@ -286,6 +286,15 @@ pub async fn wait_until_leader(handle: &RaftHandle<LineMachine>) {
     let mut status = handle.watch_status();
     let elected = status.wait_for(|status| status.role == Role::Leader);
     let _ = tokio::time::timeout(TIMEOUT, elected).await.expect("timed out waiting for the node to become leader");
+}
+
+pub async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    let poll = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out waiting until {description}"));
 }
 
 /// Sequentially proposes `count` lines that start with `prefix`.

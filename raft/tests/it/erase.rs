@@ -80,8 +80,10 @@ fn files_with_secret(dir: &Path) -> Vec<String> {
             continue;
         }
         let bytes = match std::fs::read(&path) {
-            // A running node keeps renaming this file to replace its watermark.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && path.ends_with("raft.tmp") => continue,
+            // A running node renames temporary files: its watermark, and a snapshot that was triggered twice.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && path.extension().is_some_and(|e| e == "tmp") => {
+                continue;
+            }
             result => result.unwrap(),
         };
         if bytes.windows(SECRET.len()).any(|window| window == SECRET) {

@@ -39,6 +39,8 @@ async fn leader_with_snapshot(node: &TestNode, known_keys: &KnownKeys) -> RaftHa
     let mut status = leader.watch_status();
     let purged = status.wait_for(|status| status.purged.is_some());
     assert!(tokio::time::timeout(TIMEOUT, purged).await.is_ok(), "the log was not purged");
+    // A slow snapshot is triggered again, and may then be written twice.
+    wait_until("no temporary file is left", || node.snapshots().len() == 2).await;
     leader
 }
 

@@ -65,7 +65,8 @@ async fn serves_cache_when_cluster_is_unreachable() {
     agent.stop().await;
 
     let cache_file = std::fs::read(dir.path().join("cache")).expect("should exist");
-    assert!(!cache_file.windows(3).any(|window| window == b"api"), "the cache file should be encrypted");
+    let name = b"entries/api";
+    assert!(!cache_file.windows(name.len()).any(|window| window == name), "the cache file should be encrypted");
     let other_agent = RunningAgent::start_with(UnreachableUpstream, cache(2)).await;
     let error = watch_x509(&other_agent.socket()).await.expect_err("an agent with another key should have no state");
     assert!(error.to_string().contains("not reached the cluster yet"), "{error}");

@@ -46,10 +46,10 @@ impl Drop for Proxy {
     }
 }
 
-/// Returns a currently free port. The proxies cannot bind port 0, because they do not report the port they got.
-pub async fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
-    listener.local_addr().expect("bound").port()
+/// Returns a port that no other test gets. The proxies cannot bind port 0, because they do not report their port.
+#[must_use]
+pub fn free_port() -> u16 {
+    launcher::free_port().expect("a port should be free")
 }
 
 /// Starts a backend that responds to every request with "hello", and returns its port.

@@ -29,7 +29,7 @@ fn rotate(cluster: &Cluster) {
 async fn envoy_enforces_mtls_and_keeps_connections_on_renewal() {
     let (dir, cluster) = (tempfile::tempdir().expect("failed to create temp dir"), cluster_with_entries());
     let agent = RunningAgent::start(cluster.clone()).await;
-    let (inbound, outbound, backend_port) = (free_port().await, free_port().await, start_backend().await);
+    let (inbound, outbound, backend_port) = (free_port(), free_port(), start_backend().await);
     let port_value = |port: u16| format!("port_value: {port}");
     let replacements = [
         ("0.0.0.0", "127.0.0.1".to_owned()),
@@ -93,7 +93,7 @@ async fn check_file_based_proxy(signal: &str, start: impl AsyncFnOnce(&Path, u16
         RunningAgent::start_with(cluster.clone(), |config| ServeConfig { deliveries: vec![files], ..config }).await;
     let written = || std::future::ready(dir.path().join("files/bundles.json").exists().then_some(()));
     eventually("the SVID files to be written", written).await;
-    let (port, backend_port) = (free_port().await, start_backend().await);
+    let (port, backend_port) = (free_port(), start_backend().await);
     let _proxy = start(dir.path(), port, backend_port).await;
 
     let (socket, caller, peer) = (agent.socket(), cluster.id("caller"), cluster.id("peer"));

@@ -31,7 +31,10 @@ fn run(is_seal: bool, key: &[u8; KEY_BYTES], nonce: &[u8; NONCE_BYTES], aad: &[u
     }
     let function = if is_seal { sys::EVP_AEAD_CTX_seal } else { sys::EVP_AEAD_CTX_open };
     let (out, max) = (output.as_mut_ptr(), output.len());
-    let (input, input_len, aad, aad_len) = (input.as_ptr(), input.len(), aad.as_ptr(), aad.len());
+    let input_len = input.len();
+    let input = input.as_ptr();
+    let aad_len = aad.len();
+    let aad = aad.as_ptr();
     // SAFETY: `context` is valid, and each input is readable for its length. The function writes at most `max` bytes to
     // `out`, and zeroizes them if it fails.
     let status = unsafe {

@@ -57,7 +57,8 @@ function saveSetting(name, value) {
 function setUpSessionKey() {
   const own = location.pathname.match(/^\/console\/~[0-9a-f]+\//)?.[0];
   if (own && document.getElementById("main")) saveSetting("session", own);
-  const [saved, next] = [loadSetting("session"), document.querySelector("[data-resume]")?.dataset.resume];
+  const saved = loadSetting("session");
+  const next = document.querySelector("[data-resume]")?.dataset.resume;
   if (!saved) return;
   if (own) sessionStorage.removeItem("tried");
   if (!next || sessionStorage.getItem("tried") === saved) return;
@@ -217,8 +218,12 @@ function setUpLiveUpdates() {
   const sections = (page) => [...page.querySelectorAll("[data-live]")];
   // The HTML of each section as the node sent it, before this script changed anything.
   const shown = new Map(sections(document).map((section) => [section.dataset.live, section.innerHTML]));
-  let [lastActivity, lastAttempt, failures] = [Date.now(), Date.now(), 0];
-  let [isPaused, isFetching, hasEnded] = [false, false, false];
+  let lastActivity = Date.now();
+  let lastAttempt = Date.now();
+  let failures = 0;
+  let isPaused = false;
+  let isFetching = false;
+  let hasEnded = false;
 
   const isIdle = () => Date.now() - lastActivity > IDLE_TIMEOUT_MS;
   const setStatus = (tone, text) => {
@@ -283,7 +288,8 @@ function setUpLiveUpdates() {
     } catch {
       failures += 1;
     }
-    [isFetching, lastAttempt] = [false, Date.now()];
+    isFetching = false;
+    lastAttempt = Date.now();
   }, 500);
 
   toggle.addEventListener("click", () => {

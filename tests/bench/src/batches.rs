@@ -32,7 +32,8 @@ pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Res
     };
     let mut runs = Vec::new();
     for n in 0..bench_config.runs {
-        let [mut batch_rate, mut single_rate] = [0.0; 2];
+        let mut batch_rate = 0.0;
+        let mut single_rate = 0.0;
         // Alternate which mode runs first, so that drift in machine speed affects both equally.
         for step in [n, n + 1] {
             if step % 2 == 0 {

@@ -23,7 +23,8 @@ pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Res
     for ((name, many), (_, one)) in many.into_iter().zip(one) {
         let mut runs = Vec::new();
         for n in 0..bench_config.runs {
-            let [mut many_cost, mut one_cost] = [0.0; 2];
+            let mut many_cost = 0.0;
+            let mut one_cost = 0.0;
             // Alternate which key goes first, so that drift in machine speed affects both equally.
             for step in [n, n + 1] {
                 let (call, cost) = if step % 2 == 0 { (&many, &mut many_cost) } else { (&one, &mut one_cost) };

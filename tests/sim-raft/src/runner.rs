@@ -189,14 +189,15 @@ fn check_bugs_detected(base: u64, bugs: &[(&str, InjectedBug)]) -> Result<(), St
 /// Runs each seed in its own process and passes the result to `on_result`. Starts no more seeds once `on_result`
 /// returns `false`.
 fn run_in_subprocesses(
-    seeds: impl Iterator<Item = u64>,
+    mut seeds: impl Iterator<Item = u64>,
     args_before_seed: &[&str],
     args_after_seed: &[&str],
     mut on_result: impl FnMut(u64, Result<String, String>) -> bool,
 ) -> Result<(), String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let (mut running, mut seeds, mut wants_more) = (Vec::<(u64, Child, Instant)>::new(), seeds, true);
+    let mut running = Vec::<(u64, Child, Instant)>::new();
+    let mut wants_more = true;
     loop {
         while wants_more && running.len() < cores {
             let Some(seed) = seeds.next() else { break };

@@ -38,8 +38,8 @@ pub(crate) fn check_revocation(change: &RevocationCommand, before: &State, after
 pub(crate) fn check_svids_still_trusted(before: &State, after: &State) -> CheckResult {
     for (namespace, _) in before.namespaces() {
         let Ok(id) = SpiffeId::parse(&format!("spiffe://{TRUST_DOMAIN}/ns/{namespace}/api")) else { continue };
-        let (serial, is_trusted) =
-            (svid_serial(before), |state: &State, serial| state.check_svid(&id, Some(serial)).is_ok());
+        let serial = svid_serial(before);
+        let is_trusted = |state: &State, serial| state.check_svid(&id, Some(serial)).is_ok();
         ensure!(
             !is_trusted(before, &serial) || is_trusted(after, &serial),
             "an SVID of {id} was revoked without a fence"

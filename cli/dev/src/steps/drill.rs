@@ -69,7 +69,8 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     let backend_id = spiffe_id(backend);
     let arguments: [&str; 6] = ["--id", &backend_id, "decrypt", &address, &key_hash, &ciphertext];
     let mut bystander = Workload::start(&program(cluster, backend), &cluster.agent_socket(), &arguments)?;
-    let [_, event] = [bystander.next_event().await?, bystander.next_event().await?];
+    bystander.next_event().await?;
+    let event = bystander.next_event().await?;
     StepError::ensure(event == WorkloadEvent::Allowed, || format!("expected {backend} to decrypt, got {event:?}"))?;
     bystander.wait().await?;
 

@@ -263,7 +263,8 @@ mod tests {
                 parse("namespaces/pay/keys/k").or_else(|_| parse("namespaces/pay")).expect("valid");
             let context =
                 Context { vault: vault.as_deref().and_then(policy::VaultRequest::parse), ..Context::default() };
-            let (groups, roles) = Default::default();
+            let groups = Default::default();
+            let roles = Default::default();
             authorizer.decide(&Request { principal, groups, roles, action, resource, context }).is_allowed()
         }
     }

@@ -314,7 +314,8 @@ async fn add_login(
     }
     if let Some(LoginRole { namespace, spiffe_id, allow_long_lived_tokens, .. }) = current.cloned() {
         role = LoginRole { namespace, spiffe_id, allow_long_lived_tokens, ..role };
-        (item.warnings, item.advice) = Default::default();
+        item.warnings.clear();
+        item.advice.clear();
     } else {
         let (trust, namespace, id) = (migration.client.trust_document(), &migration.namespace, short_name(&role.name));
         role.spiffe_id = format!("spiffe://{}/ns/{namespace}/login/{id}", trust.statement().trust_domain);

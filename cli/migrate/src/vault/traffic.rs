@@ -272,7 +272,10 @@ impl CallerReport {
 
 impl Show for Prediction {
     fn text(&self) -> String {
-        let [mut ready, mut blocked, mut staying, mut notes] = [const { Vec::new() }; 4];
+        let mut ready = Vec::new();
+        let mut blocked = Vec::new();
+        let mut staying = Vec::new();
+        let mut notes = Vec::new();
         for (name, caller) in &self.callers {
             let CallerReport { requests, failing_requests, vault_mounts, unchecked_fields, .. } = caller;
             match caller.verdict {

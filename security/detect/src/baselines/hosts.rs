@@ -50,7 +50,8 @@ impl Hosts {
     /// Evaluates an API call with an X.509-SVID that the agent `holder` obtained, or with another credential. Returns
     /// whether it comes from outside the agent's network, although that agent's workloads usually stay in it.
     pub(super) fn observe(&mut self, event: &Event, holder: Option<u64>, context: &mut Context<'_>) -> bool {
-        let (Some(address), now) = (event.address, context.now) else { return false };
+        let Some(address) = event.address else { return false };
+        let now = context.now;
         let network = Network::of(address);
         if let Some(agent) = event.subject.strip_prefix("agents/") {
             let create =

@@ -57,7 +57,8 @@ pub struct Expiry {
 impl HealthMetrics {
     /// Creates the metrics and adds them to `registry`.
     pub fn register(registry: &mut Registry) -> Self {
-        let (metrics, started): (Self, Gauge) = Default::default();
+        let metrics = Self::default();
+        let started: Gauge = Gauge::default();
         started.set(unix_seconds(clock::wall()));
         for (name, help, gauge) in [
             ("start_timestamp_seconds", "When the process started", &started),

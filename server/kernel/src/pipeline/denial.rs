@@ -30,7 +30,8 @@ pub(crate) fn refusal(
 ) -> Refusal {
     let denied = |text: String| Refusal::new(Reason::PermissionDenied, text);
     let Request { principal, action, .. } = request;
-    let (action, name) = (*action, policy::canonical_action(*action).name());
+    let action = *action;
+    let name = policy::canonical_action(action).name();
     // The target is the finding's namespace if it has one, so any other wording would reveal that it exists.
     if action == Action::GetFinding {
         return denied(format!("the finding does not exist, or no role or policy allows you to read it; {ADVICE}"));

@@ -187,7 +187,9 @@ pub(super) async fn execute(
     if !has_side_effects {
         return query::execute(node, unsealed, query, credentials, options).await;
     }
-    let (node, unsealed, credentials) = (Arc::clone(node), node.unsealed()?, credentials.clone());
+    let unsealed = node.unsealed()?;
+    let node = Arc::clone(node);
+    let credentials = credentials.clone();
     super::run_to_completion(async move { query::execute(&node, &unsealed, query, &credentials, options).await }).await
 }
 

@@ -61,7 +61,9 @@ fn chain(days: u64) -> Box<Chain> {
 
 pub(crate) fn key(id: u8) -> Box<CertificateIssuerKey> {
     // The size is that of a wrapped RSA key with 4,096 bits.
-    let (id, key_type, key_wrapped) = (SpkiHash([id; 32]), IssuerKeyType::Rsa4096, vec![id; 2_424]);
+    let key_wrapped = vec![id; 2_424];
+    let key_type = IssuerKeyType::Rsa4096;
+    let id = SpkiHash([id; 32]);
     Box::new(CertificateIssuerKey { id, key_type, spki: vec![1], key_wrapped, csr: vec![1], hsm_key: None })
 }
 

@@ -358,7 +358,8 @@ impl Fleet {
             let (usage, disk) = (Usage::of(node.pid()?)?, directory_bytes(node.dir()));
             let (cpu, disk_before) = std::mem::replace(before, (usage.cpu, disk));
             let [resident, peak] = [usage.resident_kib, usage.peak_kib].map(|kib| kib / 1_024);
-            let (disk, growth) = (as_f64(disk) / MIB, (as_f64(disk) - as_f64(disk_before)) / MIB);
+            let growth = (as_f64(disk) - as_f64(disk_before)) / MIB;
+            let disk = as_f64(disk) / MIB;
             let rest = format!("cores, {resident} MiB (peak {peak}), {disk:.0} MiB of disk ({growth:+.1})");
             print(&format!("{name}: node {number}"), usage.cpu.saturating_sub(cpu).as_secs_f64() / seconds, &rest);
         }

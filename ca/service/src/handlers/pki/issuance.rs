@@ -183,7 +183,8 @@ impl Issuance {
         is_stored: bool,
     ) -> Result<Self, Refusal> {
         let (namespace, profile) = resource_name::certificate_profile(&request.profile)?;
-        let (caller, agent) = (caller.principal.clone(), caller.authentication.agent.clone());
+        let agent = caller.authentication.agent.clone();
+        let caller = caller.principal.clone();
         let names = requested_names(&state, &request, &caller)?;
         if let Some(row) = find_profile(&state, &request)
             && let Some(chain) = state.certificate_issuer(&row.issuer).and_then(|issuer| issuer.active_chain())

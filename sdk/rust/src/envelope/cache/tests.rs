@@ -22,13 +22,12 @@ struct FakeService {
 
 impl FakeService {
     fn new(permits: usize) -> Arc<Self> {
-        let (data_keys, decrypts, should_refuse) = Default::default();
         Arc::new(Self {
             keys: LocalKeyProvider::new(),
-            data_keys,
-            decrypts,
+            data_keys: AtomicUsize::new(0),
+            decrypts: AtomicUsize::new(0),
             permits: Semaphore::new(permits),
-            should_refuse,
+            should_refuse: AtomicUsize::new(0),
         })
     }
 

@@ -92,7 +92,8 @@ pub(crate) fn recover(
 /// repeating the recovery. Older admins do not count, because their keys may be lost. An added admin counts even after
 /// it has expired or was revoked, so that the waiver does not reopen.
 pub(super) fn is_restoring_quorum(ctx: &ApprovalContext<'_>) -> bool {
-    let (state, Principal::Operator(actor)) = (ctx.state, ctx.actor) else { return false };
+    let Principal::Operator(actor) = ctx.actor else { return false };
+    let state = ctx.state;
     let Some(mark) = state.recovery(actor).filter(|mark| mark.marked_by.is_none()) else { return false };
     ctx.leader_time.max(state.latest_time()) < mark.at.after(RECOVERY_APPROVAL_WAIVER)
         && mark.admins_added.unwrap_or(0) <= state.required_approvals()

@@ -190,10 +190,12 @@ fn mask_missing_data(text: &str) -> String {
 fn with_swapped_files(own_dir: &Path, other_dir: &Path, names: &[&str], check: impl FnOnce()) {
     let swap = || {
         for name in names {
-            let (own_dir, other_dir, temp_path) = (own_dir.join(name), other_dir.join(name), own_dir.join("aside"));
-            std::fs::rename(&own_dir, &temp_path).expect("renames");
-            std::fs::rename(&other_dir, &own_dir).expect("renames");
-            std::fs::rename(&temp_path, &other_dir).expect("renames");
+            let own_path = own_dir.join(name);
+            let other_path = other_dir.join(name);
+            let temp_path = own_dir.join("aside");
+            std::fs::rename(&own_path, &temp_path).expect("renames");
+            std::fs::rename(&other_path, &own_path).expect("renames");
+            std::fs::rename(&temp_path, &other_path).expect("renames");
         }
     };
     swap();

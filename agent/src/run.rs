@@ -131,7 +131,8 @@ pub async fn serve<U: Upstream>(
     ));
     tasks.spawn(supervisor.supervise("health reporting", report_health(reporter, view.clone(), is_kubelet_available)));
 
-    let (mut writers, stop_writers) = (JoinSet::new(), CancellationToken::new());
+    let mut writers = JoinSet::new();
+    let stop_writers = CancellationToken::new();
     if let Some(cache) = &cache {
         tasks.spawn(supervisor.supervise("cache writer", cached_state::run_writer(Arc::clone(cache), view.clone())));
         let writer = jwt_svids.keep_on_disk(Arc::clone(cache), stop_writers.clone());

@@ -25,11 +25,14 @@ pub(crate) struct Host {
 impl Host {
     /// Creates a host with a certificate for `name` and 127.0.0.1, issued by a new CA.
     pub(crate) fn new(name: &str) -> Self {
-        let (signer, key, now) = (P256Signer::generate(), P256Signer::generate(), clock::wall());
+        let signer = P256Signer::generate();
+        let key = P256Signer::generate();
+        let now = clock::wall();
         let trust_domain = TrustDomain::parse("platform").expect("valid name");
         let serial = || Serial::from_random(crypto::entropy::array());
         let root = ca::generate_authority(NodeId(1), &trust_domain, &signer, serial(), now).expect("generate CA");
-        let (root, point) = (root.into_der(), P256Signer::generate().public_point());
+        let root = root.into_der();
+        let point = P256Signer::generate().public_point();
         let mut authority = Authority::generated(NodeId(1), root.clone(), point, &trust_domain, now).expect("lints");
         authority.advance(Step::Publish, now, 1).expect("published");
         authority.advance(Step::Activate, now, 1).expect("active");

@@ -178,7 +178,9 @@ impl<M: Machine> RaftSnapshotBuilder<TypeConfig> for SnapshotTask<M> {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot<SnapshotFile>> {
-        let (state, meta, snapshots) = (self.state.take(), self.meta.clone(), self.snapshots.clone());
+        let state = self.state.take();
+        let meta = self.meta.clone();
+        let snapshots = self.snapshots.clone();
         let build_result = blocking(move || {
             let state = state.ok_or_else(|| io::Error::other("this snapshot was already written"))?;
             let (mut writer, file) = snapshots.create_temporary(&meta)?;

@@ -62,7 +62,8 @@ pub(crate) async fn open<M: Machine>(
         Ok(applier)
     })
     .await?;
-    let (settings, dir) = (config.clone(), config.dir.display().to_string());
+    let settings = config.clone();
+    let dir = config.dir.display().to_string();
     let disk_monitor = run_blocking(move || {
         DiskMonitor::open(&settings)
             .map_err(OpenError::io(format!("cannot check free space on the disk that contains `{dir}`")))

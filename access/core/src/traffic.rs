@@ -131,14 +131,16 @@ impl<D: Decision> Summarizer<D> {
     /// Counts the decisions of the [`TICK`] that ends at `now`, and returns those to report: all of them, including
     /// the earlier ones, unless `may_hold` is set. `now` is only copied to the result, so a wrong clock delays nothing.
     pub fn tick(&mut self, now: Time, decisions: Vec<(D, u64)>, may_hold: bool) -> Vec<(D, Tally)> {
-        let (mut due, mut bytes) = (Vec::new(), 0);
+        let mut due = Vec::new();
+        let mut bytes = 0;
         for pair in self.pairs.values_mut() {
             pair.history.rotate_right(1);
             pair.history[0] = 0;
             bytes += pair.kinds.iter().map(|kind| kind.decision.bytes()).sum::<usize>();
         }
         for (decision, count) in decisions {
-            let (key, has_room) = (decision.pair(), bytes + decision.bytes() <= BYTES_MAX);
+            let key = decision.pair();
+            let has_room = bytes + decision.bytes() <= BYTES_MAX;
             if has_room || self.pairs.contains_key(&key) {
                 let pair = self.pairs.entry(key).or_insert_with(|| Pair::new(now.before(TICK)));
                 bytes += pair.count(decision, count, now, has_room);
@@ -179,7 +181,9 @@ impl<D: Decision> Pair<D> {
             decision.drop_path();
         }
         if let Some(kind) = self.kinds.iter_mut().find(|kind| kind.decision == decision) {
-            (kind.count, kind.end, kind.is_used) = (kind.count.saturating_add(count), now, true);
+            kind.count = kind.count.saturating_add(count);
+            kind.end = now;
+            kind.is_used = true;
             return 0;
         }
         let bytes = if has_room { decision.bytes() } else { 0 };
@@ -194,7 +198,8 @@ impl<D: Decision> Pair<D> {
         let is_idle = self.minutes().all(|count| count == 0);
         let is_rise = minute > self.usual.saturating_mul(RISE_FACTOR).max(RISE_MIN);
         let is_fall = self.peak >= FALL_MIN && self.peak > minute.saturating_mul(FALL_FACTOR);
-        let (is_all_due, period) = (is_summary || is_idle || is_rise || is_fall || !may_hold, self.period());
+        let is_all_due = is_summary || is_idle || is_rise || is_fall || !may_hold;
+        let period = self.period();
         self.kinds.retain_mut(|kind| {
             let is_new = std::mem::take(&mut kind.is_new);
             if (is_new || is_all_due) && kind.count > 0 {
@@ -206,7 +211,8 @@ impl<D: Decision> Pair<D> {
         });
         self.rise_ticks = if is_rise { self.rise_ticks + 1 } else { 0 };
         if self.rise_ticks >= RISE_TICKS {
-            (self.usual, self.rise_ticks) = (minute, 0);
+            self.usual = minute;
+            self.rise_ticks = 0;
         } else if is_fall {
             self.usual = self.usual.min(minute);
         } else if is_summary && !is_rise {
@@ -214,7 +220,8 @@ impl<D: Decision> Pair<D> {
             self.kinds.shrink_to_fit();
         }
         if is_all_due {
-            (self.start, self.peak) = (now, 0);
+            self.start = now;
+            self.peak = 0;
         }
         !is_idle && !self.kinds.is_empty()
     }
@@ -264,7 +271,9 @@ mod tests {
 
     /// Returns the records of `ticks` ticks, each with its tick. Summaries are at ticks 59, 119 and so on.
     fn run(ticks: u64, traffic: impl Fn(u64) -> Vec<(Call, u64)>) -> Vec<(u64, Call, Tally)> {
-        let (mut summarizer, mut records, mut total) = (Summarizer::new(0), Vec::new(), 0);
+        let mut summarizer = Summarizer::new(0);
+        let mut records = Vec::new();
+        let mut total = 0;
         for tick in 0..ticks {
             total += traffic(tick).iter().map(|(_, count)| count).sum::<u64>();
             let due = summarizer.tick(Time((tick + 1) * TICK.0), traffic(tick), true);

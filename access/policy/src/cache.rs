@@ -53,7 +53,8 @@ impl<V: Clone> Cache<V> {
     /// Returns the cached value, or else calls `compute` without holding a lock. `compute` returns the value and the
     /// size of its heap memory.
     pub(crate) fn get_or_insert(&self, key: &Key, compute: impl FnOnce() -> (V, usize)) -> V {
-        let (hash, bytes) = (key.finish(), key.0.as_slice());
+        let hash = key.finish();
+        let bytes = key.0.as_slice();
         let Some(shard) = self.shards.get(hash as usize % SHARDS).filter(|_| bytes.len() <= KEY_BYTES_MAX) else {
             return compute().0;
         };

@@ -150,7 +150,8 @@ fn check_comparison(expr: &Expr) -> Result<(), Defect> {
         }
         Expr::Like { expr, pattern } => {
             let character = |element: &PatternElem| if let PatternElem::Char(found) = element { *found } else { '*' };
-            let (text, path) = (pattern.iter().map(character).collect::<String>(), path_of(expr).unwrap_or_default());
+            let text = pattern.iter().map(character).collect::<String>();
+            let path = path_of(expr).unwrap_or_default();
             if let Some(advice) = pattern_advice(&path, &text) {
                 return never(&text, &path, &advice);
             }

@@ -80,7 +80,8 @@ impl Document {
     /// Returns the line and column of a byte offset.
     fn position(&self, offset: usize) -> (u32, u32) {
         let before = self.text.get(..offset).unwrap_or(&self.text);
-        let (line, column) = (before.matches('\n').count(), before.chars().rev().take_while(|c| *c != '\n').count());
+        let line = before.matches('\n').count();
+        let column = before.chars().rev().take_while(|c| *c != '\n').count();
         let from_one = |count: usize| u32::try_from(count + 1).unwrap_or(u32::MAX);
         (from_one(line), from_one(column))
     }
@@ -100,7 +101,8 @@ pub(crate) fn parse_all<'a>(
     documents: &'a [Document],
 ) -> Result<Vec<(&'a Document, Outline, Rule)>, Vec<Diagnostic>> {
     let outlined = outline_all(documents).map_err(|error| vec![error])?;
-    let (mut parsed, mut errors) = (Vec::new(), Vec::new());
+    let mut parsed = Vec::new();
+    let mut errors = Vec::new();
     stack::for_parsing(|| {
         for (document, outlines) in outlined {
             match parse(&document.text, outlines, &format!("{}#", resource_name(namespace, &document.name))) {
@@ -125,7 +127,8 @@ pub(crate) fn parse(text: &str, outlines: Vec<Outline>, id_prefix: &str) -> Resu
     if policies.num_of_policies() + policies.num_of_templates() != outlines.len() {
         return Err(vec![Problem::new(0, "cannot split the policy into statements")]);
     }
-    let (mut rules, mut ids) = (Vec::new(), BTreeSet::new());
+    let mut rules = Vec::new();
+    let mut ids = BTreeSet::new();
     for (index, outline) in outlines.into_iter().enumerate() {
         let start = outline.span.start;
         let invalid = |message: String| vec![Problem::new(start, message)];
@@ -149,8 +152,11 @@ pub(crate) fn parse(text: &str, outlines: Vec<Outline>, id_prefix: &str) -> Resu
 
 /// Outlines the policies, and checks the limits on all of them together.
 fn outline_all(documents: &[Document]) -> Result<Vec<(&Document, Vec<Outline>)>, Diagnostic> {
-    let (mut outlined, mut names) = (Vec::new(), BTreeSet::new());
-    let (mut bytes, mut count, mut pattern_bytes) = (0, 0, 0);
+    let mut outlined = Vec::new();
+    let mut names = BTreeSet::new();
+    let mut bytes = 0;
+    let mut count = 0;
+    let mut pattern_bytes = 0;
     for document in documents {
         if !names.insert(&document.name) {
             return Err(document.diagnostic(Problem::new(0, "another policy has the same name: rename one")));

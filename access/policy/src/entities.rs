@@ -29,8 +29,8 @@ impl Parties {
     /// validated only for such requests, so no other may be allowed.
     pub(crate) fn new(request: &Request, trust_domain: Option<&TrustDomain>, prefixes: &PathPrefixes) -> Option<Self> {
         let action = canonical_action(request.action);
-        let (principal, resource) =
-            (principal_party(request, trust_domain, prefixes)?, resource_party(&request.resource));
+        let principal = principal_party(request, trust_domain, prefixes)?;
+        let resource = resource_party(&request.resource);
         let declaration = Model::get().ok()?.actions.get(&action)?;
         let is_declared =
             declaration.principals.contains(&principal.uid.kind) && declaration.resources.contains(&resource.uid.kind);

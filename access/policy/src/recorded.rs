@@ -34,7 +34,8 @@ impl RecordedContext {
     /// Returns the audit detail for `request`, or `None` if its context is the default for its principal.
     #[must_use]
     pub fn encode(request: &Request) -> Option<String> {
-        let (context, mut fields) = (&request.context, Vec::new());
+        let context = &request.context;
+        let mut fields = Vec::new();
         if context.credential != default_credential(&request.principal) {
             fields.push(format!("credential={}", context.credential.as_str()));
         }
@@ -110,8 +111,12 @@ mod tests {
 
     #[test]
     fn login_context_round_trips_unless_truncated() {
-        let (credential, authenticated_at, risk) = (CredentialKind::Login, Some(Time(7)), RiskLevel::High);
-        let (is_token, mfa, device_compliant) = (true, true, Some(false));
+        let credential = CredentialKind::Login;
+        let authenticated_at = Some(Time(7));
+        let risk = RiskLevel::High;
+        let is_token = true;
+        let mfa = true;
+        let device_compliant = Some(false);
         let recipient = Some("0a".repeat(32));
         let context = Context {
             credential,

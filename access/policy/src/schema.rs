@@ -152,7 +152,8 @@ impl Model {
         }
         let action_type: EntityTypeName = "Action".parse()?;
         let entities = parsed.action_entities()?;
-        let (mut actions, mut groups) = (BTreeMap::new(), BTreeMap::<String, BTreeSet<Action>>::new());
+        let mut actions = BTreeMap::new();
+        let mut groups = BTreeMap::<String, BTreeSet<Action>>::new();
         for &action in Action::ALL {
             let uid = EntityUid::from_type_name_and_id(action_type.clone(), EntityId::new(action.name()));
             let Some(entity) = entities.get(&uid).cloned() else { continue };

@@ -121,11 +121,19 @@ fn names_mentioned(words: &[&str]) -> Vec<String> {
 }
 
 fn check_nesting(tokens: &[(usize, &str)]) -> Result<(), Problem> {
-    let (mut depth, mut conditionals, mut operand_has_brackets) = (0_usize, 0_usize, false);
+    let mut depth = 0_usize;
+    let mut conditionals = 0_usize;
+    let mut operand_has_brackets = false;
     for &(offset, token) in tokens {
         match token {
-            "(" | "[" | "{" => (depth, operand_has_brackets) = (depth + 1, false),
-            ")" | "]" | "}" => (depth, operand_has_brackets) = (depth.saturating_sub(1), true),
+            "(" | "[" | "{" => {
+                depth += 1;
+                operand_has_brackets = false;
+            }
+            ")" | "]" | "}" => {
+                depth = depth.saturating_sub(1);
+                operand_has_brackets = true;
+            }
             "&" | "|" | "," | "then" | "else" => operand_has_brackets = false,
             "if" => conditionals += 1,
             // Cedar expands `x is T in y` to `x is T && x in y`, so nesting it in `x` doubles the work at each level.
@@ -152,7 +160,8 @@ fn pattern_bytes(words: &[&str]) -> usize {
 
 /// Returns the context attributes that a statement can read. Any use of `context` that is not recognized reads all.
 fn attributes_read(words: &[&str]) -> Attributes {
-    let (mut reads, mut rest) = (Attributes::NONE, words);
+    let mut reads = Attributes::NONE;
+    let mut rest = words;
     while let [word, following @ ..] = rest {
         reads = reads.union(match (*word, following) {
             ("context", ["." | "has", name, ..] | ["[", name, "]", ..]) => {

@@ -42,7 +42,8 @@ pub fn validate_change(
 ) -> Result<Vec<Diagnostic>, Vec<Diagnostic>> {
     stack::for_parsing(|| {
         let parsed = document::parse_all(namespace, documents)?;
-        let (mut checks, mut work) = (Vec::<(&Document, Check<'_>)>::new(), 0_usize);
+        let mut checks = Vec::<(&Document, Check<'_>)>::new();
+        let mut work = 0_usize;
         for (document, outline, rule) in &parsed {
             let problem = |message: &str| vec![document.diagnostic(Problem::new(outline.span.start, message))];
             let check = Check { model: Model::get().map_err(problem)?, text: &document.text, outline, rule };
@@ -54,7 +55,8 @@ pub fn validate_change(
                 checks.push((*document, check));
             }
         }
-        let (mut errors, mut warnings) = (Vec::<Diagnostic>::new(), Vec::<Diagnostic>::new());
+        let mut errors = Vec::<Diagnostic>::new();
+        let mut warnings = Vec::<Diagnostic>::new();
         for (document, check) in checks {
             if work > POLICY_VALIDATION_WORK_MAX || errors.len() >= POLICY_DIAGNOSTICS_MAX {
                 break;

@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn slow_node_keeps_its_agents_for_a_while() {
-        let (agents, start) = (MeshAgents::default(), Instant::now());
+        let agents = MeshAgents::default();
+        let start = Instant::now();
         let edge = vec![MeshAgentStatus { name: "edge".to_owned(), connected: true, ..MeshAgentStatus::default() }];
         assert_eq!(agents.with_recent_responses([(NodeId(2), edge.clone())], start), edge);
         assert_eq!(agents.with_recent_responses([], start + PEER_TIMEOUT), edge);

@@ -276,7 +276,8 @@ mod tests {
 
     impl FakeKubelet {
         async fn start() -> Self {
-            let (host, dir) = (Host::new("node.example"), tempfile::tempdir().expect("create temp dir"));
+            let host = Host::new("node.example");
+            let dir = tempfile::tempdir().expect("create temp dir");
             let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(host.key.to_pkcs8().expose().to_vec()));
             let tls = rustls::ServerConfig::builder_with_provider(crypto::tls::provider())
                 .with_protocol_versions(&[&rustls::version::TLS13])
@@ -286,7 +287,8 @@ mod tests {
                 .expect("certificate should match key");
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
             let url = format!("https://{}/", listener.local_addr().expect("bound"));
-            let (ca_file, token) = (dir.path().join("roots.pem"), dir.path().join("token"));
+            let ca_file = dir.path().join("roots.pem");
+            let token = dir.path().join("token");
             std::fs::write(&ca_file, ca::certificate_pem(&host.root)).expect("writes");
             std::fs::write(&token, format!("{TOKEN}\n")).expect("writes");
             let (pods, pods_rx) = watch::channel(EMPTY_POD_LIST);
@@ -308,7 +310,8 @@ mod tests {
     ) {
         while let Ok((tcp, _)) = listener.accept().await {
             let Ok(mut stream) = tls.accept(tcp).await else { continue };
-            let (mut request, mut chunk) = (Vec::new(), [0; 4_096]);
+            let mut request = Vec::new();
+            let mut chunk = [0; 4_096];
             while !request.ends_with(b"\r\n\r\n") {
                 let Ok(bytes @ 1..) = stream.read(&mut chunk).await else { break };
                 request.extend_from_slice(&chunk[..bytes]);
@@ -319,7 +322,8 @@ mod tests {
             let is_authorized =
                 request.starts_with("GET /pods HTTP/1.1\r\n") && token.strip_prefix("Bearer ") == Some(TOKEN);
             // The success and failure responses differ only in their status.
-            let (status, body) = (if is_authorized { "200 OK" } else { "401 Unauthorized" }, *pods_rx.borrow());
+            let status = if is_authorized { "200 OK" } else { "401 Unauthorized" };
+            let body = *pods_rx.borrow();
             let length = body.len();
             let response = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}");
             stream.write_all(response.as_bytes()).await.ok();
@@ -365,7 +369,8 @@ mod tests {
     async fn no_selectors_with_wrong_token_or_ca() {
         let server = FakeKubelet::start().await;
         server.pods.send_replace(POD_LIST);
-        let (token, ca_file) = (server.dir.path().join("another"), server.dir.path().join("others.pem"));
+        let token = server.dir.path().join("another");
+        let ca_file = server.dir.path().join("others.pem");
         std::fs::write(&token, "another").expect("writes");
         std::fs::write(&ca_file, ca::certificate_pem(&Host::new("node.example").root)).expect("writes");
         let settings = || server.settings.clone();

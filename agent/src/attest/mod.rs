@@ -89,7 +89,8 @@ pub(crate) struct ProcessAttestor {
 impl ProcessAttestor {
     pub(crate) fn new(kubelet: Option<KubeletConfig>, docker: Option<PathBuf>) -> Self {
         let pods = kubelet.map(|kubelet| Arc::new(PodCache::new(kubelet)));
-        let (hash_permits, uid_hash_permits) = (Semaphore::new(EXECUTABLE_HASHING_MAX), UidLimiter::new(1));
+        let hash_permits = Semaphore::new(EXECUTABLE_HASHING_MAX);
+        let uid_hash_permits = UidLimiter::new(1);
         Self {
             hashes: Arc::default(),
             paths: Arc::default(),
@@ -142,7 +143,8 @@ impl ProcessAttestor {
                 Ok(described) => selectors.extend(described.iter().cloned()),
                 Err(reason) => {
                     unknown.push(format!("docker: `{}`: {reason}", socket.display()));
-                    (is_incomplete, is_container_pending) = (true, true);
+                    is_incomplete = true;
+                    is_container_pending = true;
                 }
             }
         } else if options.lookup_container && self.docker.is_none() {
@@ -166,7 +168,8 @@ impl ProcessAttestor {
         options: AttestOptions,
         permits: Option<HashPermits>,
     ) -> Result<Option<AttestResult>, AttestError> {
-        let (peer, attestor) = (Arc::clone(peer), self.clone());
+        let peer = Arc::clone(peer);
+        let attestor = self.clone();
         let task = tokio::task::spawn_blocking(move || {
             let result = collect_selectors(&peer, options, &attestor, permits.is_some());
             // Check liveness last: if the process is still alive, its pid was not reused during the reads.

@@ -63,8 +63,11 @@ impl Peer {
     }
 
     fn new(PeerInfo { pid, uid, gid, pidfd, accepted_at }: PeerInfo) -> io::Result<Self> {
-        let (path, program, is_container_pending) = (OnceLock::new(), OnceLock::new(), AtomicBool::new(false));
-        let (pidfd, docker_selectors) = (register_pidfd(pidfd)?, OnceCell::new());
+        let path = OnceLock::new();
+        let program = OnceLock::new();
+        let is_container_pending = AtomicBool::new(false);
+        let pidfd = register_pidfd(pidfd)?;
+        let docker_selectors = OnceCell::new();
         Ok(Self { pid, uid, gid, pidfd, accepted_at, path, program, docker_selectors, is_container_pending })
     }
 
@@ -182,8 +185,10 @@ impl Peer {
     pub(crate) fn from_child(child: &std::process::Child) -> Self {
         let pid = Pid::from_child(child);
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).expect("open pidfd");
-        let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-        let (pid, accepted_at) = (pid.as_raw_nonzero().get(), Some(ticks_since_boot()));
+        let uid = rustix::process::geteuid().as_raw();
+        let gid = rustix::process::getegid().as_raw();
+        let pid = pid.as_raw_nonzero().get();
+        let accepted_at = Some(ticks_since_boot());
         Self::new(PeerInfo { pid, uid, gid, pidfd, accepted_at }).expect("registers")
     }
 

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn credentials_of_others_expire_by_the_later_clock() {
-        let (start, day) = (wall(), Millis::from_days(1));
+        let start = wall();
+        let day = Millis::from_days(1);
         for cluster in [start.before(day), start.after(day)] {
             let clock = ClusterClock::default();
             assert!(clock.follow(cluster) && !clock.follow(cluster.before(day)), "a late message should be ignored");

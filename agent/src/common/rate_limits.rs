@@ -100,9 +100,11 @@ impl RateLimits {
     }
 
     fn acquire(&self, key: Key, per_second: u64, units: u64) -> Result<(), Refusal> {
-        let (now, mut buckets) = (Instant::now(), self.buckets.lock());
+        let now = Instant::now();
+        let mut buckets = self.buckets.lock();
         buckets.sweep(now);
-        let (count, exists) = (buckets.by_key.len(), buckets.by_key.contains_key(&key));
+        let count = buckets.by_key.len();
+        let exists = buckets.by_key.contains_key(&key);
         let key = match key {
             Key::JwtsOfIdentity(_) if !exists && count >= IDENTITY_BUCKETS_MAX => return Ok(()),
             Key::Calls(_) if !exists && count >= BUCKETS_MAX => Key::Calls(None),
@@ -141,7 +143,8 @@ impl Bucket {
     fn log_if_due(&mut self, key: &Key, now: Instant) {
         if self.rejected > 0 && self.last_log.is_none_or(|last| now.duration_since(last) >= INTERVAL) {
             tracing::warn!(limit = %key, rejected = self.rejected, "a workload exceeded its rate limit");
-            (self.rejected, self.last_log) = (0, Some(now));
+            self.rejected = 0;
+            self.last_log = Some(now);
         }
     }
 }

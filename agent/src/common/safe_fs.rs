@@ -71,7 +71,8 @@ mod tests {
     #[test]
     fn strict_check_covers_ancestors() {
         let parent = tempfile::tempdir().expect("create temp dir");
-        let (ancestor, dir) = (parent.path().join("app"), parent.path().join("app/tls"));
+        let ancestor = parent.path().join("app");
+        let dir = parent.path().join("app/tls");
         ensure_dir_strict(&dir).expect("all ancestors are safe");
         fs::set_permissions(&ancestor, fs::Permissions::from_mode(0o777)).expect("set permissions");
         ensure_dir(&dir).expect("the directory itself is safe");
@@ -95,7 +96,8 @@ mod tests {
     #[test]
     fn opens_only_regular_files() {
         let dir = tempfile::tempdir().expect("create temp dir");
-        let (file, link) = (dir.path().join("file"), dir.path().join("link"));
+        let file = dir.path().join("file");
+        let link = dir.path().join("link");
         fs::write(&file, "1").expect("writes");
         symlink(&file, &link).expect("create symlink");
         assert!(

@@ -32,7 +32,8 @@ pub(crate) fn match_entries<'a>(snapshot: &'a Snapshot, selectors: &BTreeSet<Sel
 /// earlier one has is left out. If that one is in another namespace, which must not be able to take an identity away,
 /// the entry only loses its hint.
 pub(crate) fn with_unique_hints<'a, 'b>(matched: &'b [MatchedEntry<'a>]) -> Vec<(&'b MatchedEntry<'a>, String)> {
-    let (mut hints, mut namespaced) = (BTreeSet::new(), BTreeSet::new());
+    let mut hints = BTreeSet::new();
+    let mut namespaced = BTreeSet::new();
     let unique = matched.iter().filter_map(|item| {
         let hint = &item.entry.spec.hint;
         let is_kept = hint.is_empty() || namespaced.insert((item.workload.namespace(), hint));

@@ -50,7 +50,8 @@ impl Metrics {
     /// Serves the metrics until the future is dropped, which also closes its connections.
     pub(crate) async fn serve(self, listener: TcpListener) {
         let registry = self.into_registry();
-        let (capacity, idle) = (AGENT_METRICS_CONNECTIONS_MAX, CONNECTION_IDLE_TIMEOUT.to_std());
+        let capacity = AGENT_METRICS_CONNECTIONS_MAX;
+        let idle = CONNECTION_IDLE_TIMEOUT.to_std();
         let limiter = ConnectionLimiter::new("metrics", capacity, capacity, idle);
         daemon::serve_status(listener, limiter, Arc::new(move |path| respond(&registry, path))).await;
     }
@@ -66,12 +67,15 @@ impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let view = Arc::clone(&self.view.borrow());
         let snapshot = view.snapshot.as_deref();
-        let (mut ready, mut pending, mut replacing, mut failed) = (0_u64, 0_u64, 0_u64, 0_u64);
+        let mut ready = 0_u64;
+        let mut pending = 0_u64;
+        let mut replacing = 0_u64;
+        let mut failed = 0_u64;
         let mut expiries = Vec::new();
         let (certificates, svids): (Vec<_>, Vec<_>) = view.svids.iter().partition(|(key, _)| key.profile.is_some());
         let failed_certificates = certificates.iter().filter(|(_, status)| matches!(status, SvidStatus::Failed(_)));
-        let (failed_certificates, overdue_certificates) =
-            (failed_certificates.count() as u64, view.overdue_certificates as u64);
+        let failed_certificates = failed_certificates.count() as u64;
+        let overdue_certificates = view.overdue_certificates as u64;
         for (_, status) in svids {
             match status {
                 SvidStatus::Ready(_) => ready += 1,
@@ -84,7 +88,8 @@ impl Collector for Metrics {
             }
         }
 
-        let (started, first_expiry) = (self.started.as_unix_seconds(), expiries.into_iter().min());
+        let started = self.started.as_unix_seconds();
+        let first_expiry = expiries.into_iter().min();
         let is_connected = self.is_connected.load(Ordering::Relaxed);
         let entries = snapshot.map_or(0, |snapshot| snapshot.registrations().len() as u64);
         let roots = snapshot.map(|snapshot| &snapshot.trust().own().roots);
@@ -171,7 +176,8 @@ mod tests {
 
     #[test]
     fn reference_lists_every_metric() {
-        let (page, body) = (include_str!("../../../docs/reference/metrics.md"), render(View::default()));
+        let page = include_str!("../../../docs/reference/metrics.md");
+        let body = render(View::default());
         let section = page.split("\n## ").find(|section| section.starts_with("Agent\n")).unwrap();
         let listed = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
         let exported = body.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());

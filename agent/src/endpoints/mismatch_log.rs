@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn logs_each_caller_once_per_window() {
-        let (log, now) = (MismatchLog::default(), Instant::now());
+        let log = MismatchLog::default();
+        let now = Instant::now();
         let should_log = |uid, time| log.should_log(&[Selector::UnixUid(uid)].into(), time);
         assert!(should_log(0, now) && !should_log(0, now));
         assert_eq!((1..1_000).filter(|uid| should_log(*uid, now)).count(), MISMATCH_LOGS_MAX - 1);

@@ -100,7 +100,8 @@ impl ResponseBuilder for Subscription {
         view: &View,
         snapshot: &Snapshot,
     ) -> Result<BuildResult<Secrets>, Status> {
-        let (mut secrets, mut failure) = (self.bundle_secrets(matched, snapshot), None);
+        let mut secrets = self.bundle_secrets(matched, snapshot);
+        let mut failure = None;
         let has = |secrets: &Secrets, name: &str| secrets.iter().any(|(other, _)| other == name);
         for (index, entry_match) in matched.iter().enumerate() {
             let id = entry_match.identity.spiffe_id.to_string();
@@ -322,7 +323,8 @@ impl Protocol for Delta {
             // The next response must repeat the rejected secrets, because accepting it counts for all of them.
             self.client_versions.values_mut().for_each(String::clear);
         }
-        let (subscribed, unsubscribed) = (request.resource_names_subscribe, request.resource_names_unsubscribe);
+        let subscribed = request.resource_names_subscribe;
+        let unsubscribed = request.resource_names_unsubscribe;
         let is_first = self.subscription.is_none();
         let mut names = match self.subscription.take() {
             None => {
@@ -421,7 +423,8 @@ impl<P: Protocol> SdsStream<P> {
                         RequestKind::Subscribe(names) => {
                             updates.admit()?;
                             *can_send = !names.is_empty();
-                            let (has_plain_bundles, needs_every_name) = (*is_plain, P::NEEDS_EVERY_NAME);
+                            let has_plain_bundles = *is_plain;
+                            let needs_every_name = P::NEEDS_EVERY_NAME;
                             updates.reset(Subscription { names, has_plain_bundles, needs_every_name });
                         }
                     }
@@ -493,7 +496,8 @@ impl SecretDiscoveryService for SdsService {
         &self,
         request: Request<wire::DiscoveryRequest>,
     ) -> Result<Response<wire::DiscoveryResponse>, Status> {
-        let (peer, request) = (request_peer(&request)?, request.into_inner());
+        let peer = request_peer(&request)?;
+        let request = request.into_inner();
         self.context.admit(&peer)?;
         check_type(&request.type_url)?;
         let subscription = Subscription {

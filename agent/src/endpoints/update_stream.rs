@@ -38,7 +38,8 @@ pub(crate) struct UpdateStream<C> {
 
 impl<C: ResponseBuilder> UpdateStream<C> {
     pub(crate) fn new(context: WorkloadContext, peer: Arc<Peer>, builder: C) -> Self {
-        let (views, subscription) = (ViewReader::new(context.view.clone()), context.subscribers.subscribe());
+        let views = ViewReader::new(context.view.clone());
+        let subscription = context.subscribers.subscribe();
         Self { context, views, peer, subscription, builder, pod_retry_delay: POD_RETRY_INITIAL, last_sent: None }
     }
 

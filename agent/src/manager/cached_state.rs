@@ -192,7 +192,8 @@ impl<'a> StoredBundle<'a> {
 
     fn into_bundle(self) -> Option<Bundle> {
         let keys = Bundle::from_json(self.trust_domain, &self.jwt_keys).ok()?;
-        let (sequence, refresh_hint) = (self.sequence, self.refresh_hint);
+        let sequence = self.sequence;
+        let refresh_hint = self.refresh_hint;
         Some(Bundle { sequence, refresh_hint, roots: self.roots.into_owned(), ..keys })
     }
 }
@@ -257,8 +258,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("create temp dir");
         let cache = Cache::new(dir.path().join("cache"), &SecretBytes::from_vec(vec![1; 32]));
         let bundle = Bundle::from_authorities(TrustDomain::parse("td").expect("valid name"), 1, []);
-        let (snapshot, view) =
-            (Snapshot::new(Vec::new(), Arc::new(Trust::new(bundle.clone(), bundle))), View::default());
+        let snapshot = Snapshot::new(Vec::new(), Arc::new(Trust::new(bundle.clone(), bundle)));
+        let view = View::default();
         let later = snapshot.clock().now().after(Millis::from_days(1));
         let restored_time = |moment: Moment| {
             let stored = StoredState { saved: (later, moment), ..StoredState::from_view(&snapshot, &view) };

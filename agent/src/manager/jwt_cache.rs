@@ -35,7 +35,8 @@ impl<U: Upstream> JwtSvidCache<U> {
     /// verified on each use like any other.
     pub(crate) fn keep_on_disk(&self, cache: Arc<Cache>, stop: CancellationToken) -> impl Future<Output = ()> + use<U> {
         *self.cached.lock() = cache.load(CacheFile::Tokens, JwtStore::decode).unwrap_or_default();
-        let (cached, added) = (Arc::clone(&self.cached), Arc::clone(&self.added));
+        let cached = Arc::clone(&self.cached);
+        let added = Arc::clone(&self.added);
         async move {
             loop {
                 tokio::select! {
@@ -43,7 +44,8 @@ impl<U: Upstream> JwtSvidCache<U> {
                     () = added.notified() => {}
                     () = stop.cancelled() => return,
                 }
-                let (started, cached) = (Instant::now(), Arc::clone(&cached));
+                let started = Instant::now();
+                let cached = Arc::clone(&cached);
                 cache.update(CacheFile::Tokens, move || cached.lock().encode().map(Some)).await;
                 let pause = WRITE_INTERVAL_MIN.max(started.elapsed() * WRITE_BACKOFF_FACTOR);
                 stop.run_until_cancelled(tokio::time::sleep(pause)).await;
@@ -64,7 +66,8 @@ impl<U: Upstream> JwtSvidCache<U> {
         snapshot: &Snapshot,
         admit: impl FnOnce() -> Result<(), Refusal> + Send,
     ) -> Result<IssuedJwt, UpstreamError> {
-        let (trust, bundle) = (snapshot.trust(), snapshot.trust().own());
+        let trust = snapshot.trust();
+        let bundle = snapshot.trust().own();
         let now = || snapshot.clock().now();
         let cached = self.cached.lock().get(workload, audience, now());
         // The entry's lifetime may have been shortened since.
@@ -109,7 +112,8 @@ fn verify_token(
     bundle: &Bundle,
     snapshot: &Snapshot,
 ) -> Result<(), UpstreamError> {
-    let (revocations, now) = (&snapshot.trust_policy().revocations, snapshot.clock().now());
+    let revocations = &snapshot.trust_policy().revocations;
+    let now = snapshot.clock().now();
     let unusable = |reason: String| UpstreamError::InvalidResponse(format!("JWT-SVID verification failed: {reason}"));
     for recipient in audience {
         let verified =

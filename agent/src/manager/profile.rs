@@ -63,7 +63,8 @@ impl Refresh {
 /// Returns the certificate as it is after a check. If its profile or issuer has changed, it is due for renewal: at
 /// once, or after [`NEW_ROOT_DELAY`] if peers need a new root first. Until then, it also keeps its old roots.
 pub(super) fn apply_status(current: &Svid, identity: Identity, status: ProfileStatus, now: Time) -> Svid {
-    let (mut details, mut renew_at) = (current.profile().cloned(), current.renew_at());
+    let mut details = current.profile().cloned();
+    let mut renew_at = current.renew_at();
     if let Some(details) = details.as_mut().filter(|details| details.revision != status.revision) {
         let new_roots: Vec<_> = status.roots.into_iter().filter(|root| !details.roots.contains(root)).collect();
         let delay = if new_roots.is_empty() { Millis::ZERO } else { NEW_ROOT_DELAY };
@@ -93,12 +94,14 @@ mod tests {
         let spec = ca::EntrySpec::new(&spiffe_id, ca::Parent::AnyAgent, [ca::Selector::UnixUid(1).into()]);
         let identity = spec.identity(&ca::TemplateValues::default()).expect("has no variables");
         let details = ProfileDetails { revision: [1; 32], roots: vec![vec![1]], svid_serial: None };
-        let (half, end) = (Time::EPOCH.after(Millis::from_days(1)), Time::EPOCH.after(Millis::from_days(2)));
+        let half = Time::EPOCH.after(Millis::from_days(1));
+        let end = Time::EPOCH.after(Millis::from_days(2));
         let issued = IssuedCertificate { chain: Vec::new(), expires: end };
         let current = Svid::from_cached(identity.clone(), issued, SecretBytes::from_vec(Vec::new()), half)
             .with_profile(Some(details));
         let check = |current: &Svid, revision: u8, root: u8, now: Time| {
-            let (revision, roots) = ([revision; 32], vec![vec![root]]);
+            let revision = [revision; 32];
+            let roots = vec![vec![root]];
             let status = ProfileStatus { revision, roots, names_caller: false, is_revoked: false };
             apply_status(current, identity.clone(), status, now)
         };

@@ -116,7 +116,8 @@ mod tests {
     async fn delivery_waits_for_every_open_stream() {
         let subscribers = Arc::new(Subscribers::default());
         subscribers.wait_for_delivery(bundle(7)).await; // no subscribers yet
-        let (first, second) = (subscribers.subscribe(), subscribers.subscribe());
+        let first = subscribers.subscribe();
+        let second = subscribers.subscribe();
         let mut waiting = Box::pin(subscribers.wait_for_delivery(bundle(7)));
         assert!(waiting.as_mut().now_or_never().is_none());
         first.mark_delivered(bundle(7));
@@ -130,7 +131,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stuck_stream_is_evicted() {
         let subscribers = Arc::new(Subscribers::default());
-        let (good, stuck) = (subscribers.subscribe(), subscribers.subscribe());
+        let good = subscribers.subscribe();
+        let stuck = subscribers.subscribe();
         good.mark_delivered(bundle(3));
         subscribers.wait_for_delivery(bundle(3)).await;
         stuck.evicted().await;

@@ -233,7 +233,8 @@ mod tests {
 
     #[test]
     fn p70_renews_within_ten_percent_of_half_life() {
-        let (now, expires) = (Time(1_000_000), Time(1_000_000 + 3_600_000));
+        let now = Time(1_000_000);
+        let expires = Time(1_000_000 + 3_600_000);
         assert_eq!(renewal_time(now, expires, 0), Time(1_000_000 + 1_620_000));
         assert_eq!(renewal_time(now, expires, 255), Time(1_000_000 + 1_980_000));
         let middle = renewal_time(now, expires, 127).since(now).0;

@@ -219,7 +219,8 @@ impl<U: Upstream> SvidManager<U> {
     fn next_issuances(&self, now: Time) -> Vec<Workload> {
         let is_shared = self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_shared());
         let share = if is_shared { ISSUANCES_MAX / 2 } else { ISSUANCES_MAX };
-        let (mut started, mut due) = (BTreeMap::<(&str, bool), usize>::new(), Vec::new());
+        let mut started = BTreeMap::<(&str, bool), usize>::new();
+        let mut due = Vec::new();
         let mut profile_capacity = PROFILE_ISSUANCES_MAX;
         for (workload, _) in self.slots.iter().filter(|(_, slot)| slot.is_in_flight()) {
             *started.entry((workload.namespace(), workload.profile.is_some())).or_default() += 1;
@@ -296,7 +297,8 @@ impl<U: Upstream> SvidManager<U> {
         self.count_bytes();
         for workload in self.next_issuances(now) {
             let Some(slot) = self.slots.get_mut(&workload) else { continue };
-            let (identity, current) = (slot.start_issuance(), slot.certificate_to_check(now));
+            let identity = slot.start_issuance();
+            let current = slot.certificate_to_check(now);
             let refresh = workload.profile.as_ref().map(|profile| Refresh {
                 profile: format!("namespaces/{}/certificateProfiles/{profile}", workload.namespace()),
                 identity: identity.clone(),
@@ -398,7 +400,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn cache_is_served_only_until_cluster_responds() {
-        let (before_timeout, after_timeout) = (CACHE_FALLBACK_TIMEOUT / 2, CACHE_FALLBACK_TIMEOUT * 2);
+        let before_timeout = CACHE_FALLBACK_TIMEOUT / 2;
+        let after_timeout = CACHE_FALLBACK_TIMEOUT * 2;
         assert_eq!(
             served_sequences([None], before_timeout).await,
             [None],
@@ -424,7 +427,8 @@ mod tests {
     async fn flood_of_one_namespace_neither_delays_nor_displaces_another() {
         let name = |namespace: &str| Arc::<str>::from(format!("namespaces/{namespace}/entries/all"));
         let entry = |namespace: &str| {
-            let (domain, selectors) = (TrustDomain::parse("td").expect("valid name"), ["unix:uid:{n}".to_owned()]);
+            let domain = TrustDomain::parse("td").expect("valid name");
+            let selectors = ["unix:uid:{n}".to_owned()];
             let path = format!("/ns/{namespace}/{{n}}");
             let spec = ca::EntrySpec::parse(&domain, &path, ca::Parent::AnyAgent, &selectors, &[]).expect("valid");
             Arc::new(Registration { name: name(namespace), created: Time(0), spec })

@@ -68,7 +68,8 @@ impl SvidSlot {
 
     /// Records that a matching process needs the SVID.
     pub(crate) fn request(&mut self, now: Time) {
-        (self.requested, self.idle_since) = (true, None);
+        self.requested = true;
+        self.idle_since = None;
         if self.svid.as_ref().is_some_and(|svid| now >= svid.renew_at()) && self.failures == 0 {
             self.due_at = now;
         }
@@ -132,8 +133,12 @@ impl SvidSlot {
 
     /// Ends the issuance in flight, which found that the certificate is revoked, and asks for another.
     pub(crate) fn replace_revoked(&mut self, now: Time) {
-        (self.svid, self.error, self.failures) = (None, None, 0);
-        (self.in_flight, self.requested, self.due_at) = (false, true, now);
+        self.svid = None;
+        self.error = None;
+        self.failures = 0;
+        self.in_flight = false;
+        self.requested = true;
+        self.due_at = now;
         self.overdue_at.get_or_insert(Time::NEVER);
     }
 
@@ -271,7 +276,8 @@ mod tests {
     }
 
     fn fail_issuance(slot: &mut SvidSlot, now: Time) {
-        let (trust, revocations) = (empty_trust(), RevocationSet::default());
+        let trust = empty_trust();
+        let revocations = RevocationSet::default();
         let identity = slot.start_issuance();
         let validator = SvidValidator::new(&trust, &revocations);
         slot.finish_issuance(&identity, Err(UpstreamError::Unavailable("away".to_owned())), validator, now);
@@ -308,7 +314,8 @@ mod tests {
 
     #[test]
     fn profile_certificate_is_checked_until_unused_and_overdue_once_revoked() {
-        let (half, end) = (Time::EPOCH.after(Millis::from_days(45)), Time::EPOCH.after(Millis::from_days(90)));
+        let half = Time::EPOCH.after(Millis::from_days(45));
+        let end = Time::EPOCH.after(Millis::from_days(90));
         let issued = IssuedCertificate { chain: Vec::new(), expires: end };
         let svid = Svid::from_cached(identity("/ns/a/b"), issued, SecretBytes::from_vec(Vec::new()), half);
         let mut slot = SvidSlot { is_profile: true, ..SvidSlot::from_cached(svid) };
@@ -327,7 +334,8 @@ mod tests {
 
     #[test]
     fn clock_rollback_does_not_extend_backoff() {
-        let (mut slot, hour) = (SvidSlot::new(&identity("/ns/a/b"), false), Time(3_600_000));
+        let mut slot = SvidSlot::new(&identity("/ns/a/b"), false);
+        let hour = Time(3_600_000);
         slot.request(hour);
         fail_issuance(&mut slot, hour);
         slot.request(Time(0));
@@ -339,7 +347,8 @@ mod tests {
     fn svid_that_expires_in_a_jump_is_replaced_or_overdue_after_a_reset() {
         let issued = IssuedCertificate { chain: Vec::new(), expires: Time(200) };
         let svid = Svid::from_cached(identity("/ns/a/b"), issued, SecretBytes::from_vec(Vec::new()), Time(100));
-        let (mut slot, year) = (SvidSlot::from_cached(svid), Time::EPOCH.after(Millis::from_days(365)));
+        let mut slot = SvidSlot::from_cached(svid);
+        let year = Time::EPOCH.after(Millis::from_days(365));
         slot.request(year);
         assert!(slot.tick(year) && slot.tick(Time(0)));
         assert!(slot.is_due(Time(0)) && !slot.is_overdue(Time(0)));
@@ -352,7 +361,8 @@ mod tests {
         slot.request(Time(0));
         let old = slot.start_issuance();
         slot.apply_snapshot(&identity("/ns/a/c"), None, Time(1));
-        let (trust, revocations) = (empty_trust(), RevocationSet::default());
+        let trust = empty_trust();
+        let revocations = RevocationSet::default();
         let validator = SvidValidator::new(&trust, &revocations);
         slot.finish_issuance(&old, Err(UpstreamError::Refused("no such entry".to_owned())), validator, Time(2));
         assert!(matches!(slot.status(), SvidStatus::Pending));

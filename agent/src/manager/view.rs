@@ -185,7 +185,8 @@ mod tests {
         let bundle = Bundle::from_authorities(trust_domain, 1, []);
         let snapshot =
             || Some(Arc::new(Snapshot::new(Vec::new(), Arc::new(Trust::new(bundle.clone(), bundle.clone())))));
-        let (mine, other) = (workload("mine"), workload("other"));
+        let mine = workload("mine");
+        let other = workload("other");
         let (views_tx, views) = watch::channel(Arc::new(View { snapshot: snapshot(), ..View::default() }));
         let mut reader = ViewReader::new(views);
         let publish = |change: &dyn Fn(&mut View)| {

@@ -83,7 +83,8 @@ impl GrpcUpstream {
 
     /// Makes the client use the nodes of the current trust document, and keeps its connections.
     fn update_endpoints(&self) {
-        let (endpoints, mut client) = (self.enrollment.endpoints(), self.client.lock());
+        let endpoints = self.enrollment.endpoints();
+        let mut client = self.client.lock();
         if client.addresses().eq(endpoints.iter()) {
             return;
         }
@@ -100,7 +101,8 @@ impl Upstream for GrpcUpstream {
     }
 
     async fn rebalance(&self) {
-        let (mut moves_in_a_row, mut rounds_to_skip) = (0_u32, 0_u32);
+        let mut moves_in_a_row = 0_u32;
+        let mut rounds_to_skip = 0_u32;
         for round in (1..=ROUNDS_PER_TRUST_REFRESH).cycle() {
             tokio::time::sleep(rebalance_delay()).await;
             if round == ROUNDS_PER_TRUST_REFRESH || self.client().is_trust_outdated() {
@@ -111,7 +113,8 @@ impl Upstream for GrpcUpstream {
             let ranked: Vec<_> = client.addresses().cloned().collect();
             // A node can be ready and still too busy to open streams. Each such move interrupts them, so back off.
             if self.placement.better_nodes(&ranked).next().is_none() {
-                (moves_in_a_row, rounds_to_skip) = (0, 0);
+                moves_in_a_row = 0;
+                rounds_to_skip = 0;
             } else if rounds_to_skip > 0 {
                 rounds_to_skip -= 1;
                 continue;
@@ -120,7 +123,8 @@ impl Upstream for GrpcUpstream {
                 if client.prefer(node).await {
                     tracing::info!(%node, "moving to a node that is new or has come back");
                     self.placement.move_to(node);
-                    (rounds_to_skip, moves_in_a_row) = ((1 << moves_in_a_row) - 1, (moves_in_a_row + 1).min(4));
+                    rounds_to_skip = (1 << moves_in_a_row) - 1;
+                    moves_in_a_row = (moves_in_a_row + 1).min(4);
                     break;
                 }
             }
@@ -168,7 +172,8 @@ impl Upstream for GrpcUpstream {
     }
 
     async fn issue_x509(&self, workload: &Workload, csr: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
-        let (entry, values) = (workload.entry.to_string(), workload.values.as_map().clone());
+        let entry = workload.entry.to_string();
+        let values = workload.values.as_map().clone();
         let request = IssueX509SvidRequest { entry, csr, variables: values };
         let response = self.client().svids().issue_x509(request).await.map_err(|error| to_upstream_error(&error))?;
         wire::parse_x509_response(response)
@@ -215,7 +220,8 @@ impl Upstream for GrpcUpstream {
     }
 
     async fn issue_jwt(&self, workload: &Workload, audience: &[String]) -> Result<IssuedJwt, UpstreamError> {
-        let (entry, values) = (workload.entry.to_string(), workload.values.as_map().clone());
+        let entry = workload.entry.to_string();
+        let values = workload.values.as_map().clone();
         let request = IssueJwtSvidRequest { entry, audience: audience.to_vec(), variables: values };
         let response = self.client().svids().issue_jwt(request).await.map_err(|error| to_upstream_error(&error))?;
         wire::parse_jwt_response(response)

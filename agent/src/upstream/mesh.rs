@@ -135,7 +135,8 @@ impl MeshUpdateBuilder {
         let stream_age = message.stream_age.and_then(|age| to_millis(age.seconds, age.nanos));
         match (stream_age, TrustDomain::parse(&message.trust_domain)) {
             (Some(stream_age), Ok(trust_domain)) => {
-                let (sequence, acknowledge) = (message.sequence, message.acknowledge);
+                let sequence = message.sequence;
+                let acknowledge = message.acknowledge;
                 Ok(Some(MeshUpdate { sequence, stream_age, trust_domain, changes, acknowledge }))
             }
             _ => Err(invalid_response("the mesh update has no valid age or trust domain")),
@@ -191,7 +192,8 @@ mod tests {
     use super::*;
 
     fn message(changes: &str, has_more: bool) -> wire::WatchMeshResponse {
-        let (stream_age, trust_domain) = (Some(prost_types::Duration::default()), "td".to_owned());
+        let stream_age = Some(prost_types::Duration::default());
+        let trust_domain = "td".to_owned();
         wire::WatchMeshResponse {
             sequence: 1,
             stream_age,

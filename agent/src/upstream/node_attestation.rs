@@ -71,7 +71,8 @@ async fn aws_instance(address: &str) -> Result<AwsInstance, String> {
         let request = Request::get(format!("/latest/dynamic/instance-identity/{name}"));
         send(request.header("x-aws-ec2-metadata-token", token.as_slice()))
     };
-    let (document, mut signature) = (get("document").await?, get("rsa2048").await?);
+    let document = get("document").await?;
+    let mut signature = get("rsa2048").await?;
     signature.retain(|byte| !byte.is_ascii_whitespace());
     let signature = STANDARD.decode(signature).map_err(|_| "the signature is not in Base64")?;
     Ok(AwsInstance { document, signature })
@@ -129,10 +130,13 @@ mod tests {
     /// Verifies the request with the same code as the cluster.
     #[test]
     fn machine_attestation_requires_certificate_key() {
-        let (dir, host) = (tempfile::tempdir().expect("create temp dir"), Host::new("web-1.dc.example"));
-        let (chain, key) = (dir.path().join("chain.pem"), dir.path().join("key.pem"));
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let host = Host::new("web-1.dc.example");
+        let chain = dir.path().join("chain.pem");
+        let key = dir.path().join("key.pem");
         std::fs::write(&chain, ca::certificate_pem(&host.certificate)).expect("writes");
-        let (cluster, spki) = (ClusterId([7; 16]), SpkiHash([9; 32]));
+        let cluster = ClusterId([7; 16]);
+        let spki = SpkiHash([9; 32]);
         let attestation = Attestation {
             attestor: AttestorName::parse("machines").expect("valid name"),
             cluster_id: cluster,

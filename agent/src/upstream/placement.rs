@@ -91,13 +91,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_streams_on_other_nodes_move_and_they_overlap() {
-        let (placement, nodes) = (Placement::default(), Address::parse_list("a:1,b:1,c:1").expect("valid addresses"));
+        let placement = Placement::default();
+        let nodes = Address::parse_list("a:1,b:1,c:1").expect("valid addresses");
         let open = |kind, node: usize| {
             let (sender, receiver) = mpsc::unbounded();
             (sender, placement.track(kind, nodes[node].clone(), receiver))
         };
         assert_eq!(placement.better_nodes(&nodes).count(), 0);
-        let ((_sender, mut entries), (old_node, mut mesh)) = (open(StreamKind::Entries, 0), open(StreamKind::Mesh, 2));
+        let (_sender, mut entries) = open(StreamKind::Entries, 0);
+        let (old_node, mut mesh) = open(StreamKind::Mesh, 2);
         assert!(placement.better_nodes(&nodes).eq(&nodes[..2]));
         assert!(placement.better_nodes(&nodes[..2]).eq(&nodes[..2]), "a node that is no longer listed is the worst");
 

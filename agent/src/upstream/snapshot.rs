@@ -79,14 +79,16 @@ impl Snapshot {
         for selector in registrations.iter().flat_map(|entry| exact_selectors(entry)) {
             *entry_counts.entry(selector).or_default() += 1;
         }
-        let (mut by_selector, mut unindexed) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        let mut by_selector = BTreeMap::<_, Vec<_>>::new();
+        let mut unindexed = Vec::new();
         for (index, entry) in registrations.iter().enumerate() {
             match exact_selectors(entry).min_by_key(|selector| entry_counts.get(selector)) {
                 Some(rarest) => by_selector.entry(rarest.clone()).or_default().push(index),
                 None => unindexed.push(index),
             }
         }
-        let (trust_policy, node_selectors) = (Arc::default(), BTreeSet::new());
+        let trust_policy = Arc::default();
+        let node_selectors = BTreeSet::new();
         Self {
             registrations,
             by_name,

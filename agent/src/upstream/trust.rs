@@ -27,7 +27,8 @@ impl Trust {
     #[must_use]
     pub fn new(bundle: Bundle, tainted: Bundle) -> Self {
         let [anchors, tainted_anchors] = [&bundle, &tainted].map(|bundle| Bundles::new([bundle.clone()]));
-        let (own, external) = (bundle.clone(), Bundle::empty(bundle.trust_domain.clone()));
+        let own = bundle.clone();
+        let external = Bundle::empty(bundle.trust_domain.clone());
         Self { bundle, own, lasting_root: None, external, tainted, anchors, tainted_anchors }
     }
 

@@ -57,7 +57,8 @@ impl SnapshotBuilder {
         {
             return Err(UpstreamError::Unavailable(format!("its time has jumped to {time}")));
         }
-        let (revision, current_time) = (message.revision, message.current_time);
+        let revision = message.revision;
+        let current_time = message.current_time;
         let time_only = WatchResponse { revision, current_time, incremental: true, ..WatchResponse::default() };
         if !self.is_partial && message == time_only {
             return Ok(None);
@@ -244,7 +245,8 @@ fn to_time(seconds: i64, nanos: i32) -> Option<Time> {
 }
 
 pub(super) fn to_millis(seconds: i64, nanos: i32) -> Option<Millis> {
-    let (seconds, nanos) = (u64::try_from(seconds).ok()?, u64::try_from(nanos).ok()?);
+    let seconds = u64::try_from(seconds).ok()?;
+    let nanos = u64::try_from(nanos).ok()?;
     Some(Millis(seconds.saturating_mul(1_000).saturating_add(nanos / 1_000_000)))
 }
 

@@ -154,7 +154,8 @@ pub fn object_name(start: u64, end: u64) -> String {
 #[must_use]
 pub fn parse_object_name(name: &str) -> Option<(u64, u64)> {
     let (start, end) = name.strip_suffix(NAME_SUFFIX)?.split_once('-')?;
-    let (start, end): (u64, u64) = (start.parse().ok()?, end.parse().ok()?);
+    let start: u64 = start.parse().ok()?;
+    let end: u64 = end.parse().ok()?;
     (start < end && object_name(start, end) == name).then_some((start, end))
 }
 

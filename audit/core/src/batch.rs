@@ -98,7 +98,8 @@ impl BatchSummary {
     }
 
     fn format_outcomes(&self) -> (String, String) {
-        let (mut outcomes, mut seen) = (String::new(), Vec::new());
+        let mut outcomes = String::new();
+        let mut seen = Vec::new();
         for (reason, count) in &self.runs {
             let code = reason.map_or(b'.', |reason| {
                 let at = seen.iter().position(|known| *known == reason).unwrap_or_else(|| {
@@ -181,7 +182,8 @@ mod tests {
 
     #[test]
     fn successes_are_read_back_from_a_summary() {
-        let (failure, item) = (Refusal::new(Reason::InvalidCiphertext, "no"), succeeded(1).expect("a success"));
+        let failure = Refusal::new(Reason::InvalidCiphertext, "no");
+        let item = succeeded(1).expect("a success");
         for pattern in ["", "x", ".", "xx.x..xxx............x."] {
             let mut batch = BatchSummary::default();
             pattern.chars().for_each(|outcome| batch.add(if outcome == '.' { Ok(item) } else { Err(&failure) }));
@@ -215,7 +217,8 @@ mod tests {
     #[test]
     fn pseudonym_prefixes_are_deduplicated() {
         let with = |byte: u8| {
-            let (pseudonym, source_pseudonym) = (Some([byte; 32]), Some([0xcd; 32]));
+            let pseudonym = Some([byte; 32]);
+            let source_pseudonym = Some([0xcd; 32]);
             Ok(BatchItem { version: 1, source_version: Some(2), pseudonym, source_pseudonym, fingerprint: None })
         };
         let facts = facts([with(0xab), with(0x01), with(0xab)]);

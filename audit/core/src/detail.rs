@@ -192,7 +192,8 @@ mod tests {
     #[test]
     fn long_text_continues_in_next_field() {
         let split = |text: &str| Detail::new().long_text(&["to", "to_02"], text);
-        let (long, shown) = ("é".repeat(AUDIT_TEXT_BYTES_MAX), "?".repeat(AUDIT_TEXT_BYTES_MAX));
+        let long = "é".repeat(AUDIT_TEXT_BYTES_MAX);
+        let shown = "?".repeat(AUDIT_TEXT_BYTES_MAX);
         assert_eq!(split(&long), Detail::new().text("to", &shown));
         assert_eq!(split(&format!("{long} vault")), split(&long).text("to_02", " vault"));
         assert_eq!(split(&long.repeat(3)), split(&long).text("to_02", &format!("{}~", &shown[1..])));

@@ -54,7 +54,10 @@ impl Checkpoint {
     pub fn parse(text: &str) -> Result<Self, CheckpointError> {
         let mut lines = text.split('\n');
         let mut line = || lines.next().ok_or(CheckpointError);
-        let (origin, size, root, rest) = (line()?, line()?, line()?, line()?);
+        let origin = line()?;
+        let size = line()?;
+        let root = line()?;
+        let rest = line()?;
         let checkpoint = Self {
             origin: origin.to_owned(),
             size: size.parse().map_err(|_| CheckpointError)?,

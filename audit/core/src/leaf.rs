@@ -140,7 +140,8 @@ impl WireRecord {
         if self.v != VERSION {
             return Err(LeafError::Malformed(format!("version {}", self.v)));
         }
-        let (principal, action) = (current_principal(&self.principal), current_action(&self.action));
+        let principal = current_principal(&self.principal);
+        let action = current_action(&self.action);
         let has_former_names = principal != self.principal || action != self.action;
         let event = Event {
             at: Time(self.at_ms),

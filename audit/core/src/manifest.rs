@@ -81,12 +81,16 @@ impl Manifest {
         let mut lines = text.lines().skip(1);
         let cluster = ClusterId::from_hex(lines.next()?.strip_prefix("cluster ")?)?;
         let at = Time(lines.next()?.strip_prefix("time ")?.parse().ok()?);
-        let (mut heads, mut gaps, mut before_gaps) = (Vec::new(), Vec::new(), Vec::new());
+        let mut heads = Vec::new();
+        let mut gaps = Vec::new();
+        let mut before_gaps = Vec::new();
         for line in lines {
             let fields: Vec<&str> = line.split(' ').collect();
             match *fields.as_slice() {
                 [kind @ ("log" | "before"), log, size, root] => {
-                    let (log, size, root) = (LogName::parse(log)?, size.parse().ok()?, Hash::from_base64(root)?);
+                    let log = LogName::parse(log)?;
+                    let size = size.parse().ok()?;
+                    let root = Hash::from_base64(root)?;
                     let list = if kind == "log" { &mut heads } else { &mut before_gaps };
                     list.push(Head { log, size, root });
                 }

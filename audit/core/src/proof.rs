@@ -28,7 +28,8 @@ impl SubtreeHashes for [Hash] {
 /// Returns `None` if the leaf is out of range or a hash is unavailable.
 #[must_use]
 pub fn inclusion_proof(nodes: &(impl SubtreeHashes + ?Sized), index: u64, size: u64) -> Option<Vec<Hash>> {
-    let (mut low, mut high) = (0, size);
+    let mut low = 0;
+    let mut high = size;
     let mut path = Vec::new();
     if index >= size {
         return None;
@@ -57,7 +58,8 @@ pub fn consistency_proof(nodes: &(impl SubtreeHashes + ?Sized), old: u64, new: u
     if old == 0 || old == new {
         return Some(Vec::new());
     }
-    let (mut low, mut high) = (0, new);
+    let mut low = 0;
+    let mut high = new;
     let mut path = Vec::new();
     while old < high {
         let split = split(low, high)?;
@@ -82,7 +84,9 @@ pub fn consistency_proof(nodes: &(impl SubtreeHashes + ?Sized), old: u64, new: u
 #[must_use]
 pub fn verify_inclusion(leaf: Hash, index: u64, head: &Head, path: &[Hash]) -> bool {
     let Some(last) = head.size.checked_sub(1).filter(|last| index <= *last) else { return false };
-    let (mut node, mut edge, mut root) = (index, last, leaf);
+    let mut node = index;
+    let mut edge = last;
+    let mut root = leaf;
     for sibling in path {
         if edge == 0 {
             return false;
@@ -90,12 +94,14 @@ pub fn verify_inclusion(leaf: Hash, index: u64, head: &Head, path: &[Hash]) -> b
         if node & 1 == 1 || node == edge {
             root = Hash::node(*sibling, root);
             while node & 1 == 0 && node != 0 {
-                (node, edge) = (node >> 1, edge >> 1);
+                node >>= 1;
+                edge >>= 1;
             }
         } else {
             root = Hash::node(root, *sibling);
         }
-        (node, edge) = (node >> 1, edge >> 1);
+        node >>= 1;
+        edge >>= 1;
     }
     edge == 0 && root == head.root
 }
@@ -116,8 +122,10 @@ pub fn verify_consistency(old: &Head, new: &Head, path: &[Hash]) -> bool {
     let mut hashes = known.into_iter().chain(path.iter().copied());
     let Some(first) = hashes.next() else { return false };
     let shift = (old.size - 1).trailing_ones();
-    let (mut node, mut edge) = ((old.size - 1) >> shift, (new.size - 1) >> shift);
-    let (mut old_root, mut new_root) = (first, first);
+    let mut node = (old.size - 1) >> shift;
+    let mut edge = (new.size - 1) >> shift;
+    let mut old_root = first;
+    let mut new_root = first;
     for sibling in hashes {
         if edge == 0 {
             return false;
@@ -126,12 +134,14 @@ pub fn verify_consistency(old: &Head, new: &Head, path: &[Hash]) -> bool {
             old_root = Hash::node(sibling, old_root);
             new_root = Hash::node(sibling, new_root);
             while node & 1 == 0 && node != 0 {
-                (node, edge) = (node >> 1, edge >> 1);
+                node >>= 1;
+                edge >>= 1;
             }
         } else {
             new_root = Hash::node(new_root, sibling);
         }
-        (node, edge) = (node >> 1, edge >> 1);
+        node >>= 1;
+        edge >>= 1;
     }
     edge == 0 && old_root == old.root && new_root == new.root
 }
@@ -237,7 +247,8 @@ mod tests {
     #[test]
     fn handles_empty_and_mismatched_logs() {
         let leaves = hashes(3);
-        let (empty, three) = (Head::empty(LogName::Cluster), head(&leaves, 3));
+        let empty = Head::empty(LogName::Cluster);
+        let three = head(&leaves, 3);
         assert!(!verify_inclusion(leaves[0], 0, &empty, &[]));
         assert!(verify_consistency(&empty, &three, &[]));
         assert!(!verify_consistency(&Head { root: leaves[0], ..empty }, &three, &[]));
@@ -253,8 +264,10 @@ mod tests {
             size in 1u64..600, a in any::<u64>(), b in any::<u64>(), flip in any::<(usize, u8)>(),
         ) {
             let leaves = hashes(size);
-            let (index, old) = (a % size, b % (size + 1));
-            let (new, old) = (head(&leaves, size), head(&leaves, old));
+            let index = a % size;
+            let old = b % (size + 1);
+            let new = head(&leaves, size);
+            let old = head(&leaves, old);
             let leaf = leaves[index as usize];
             let mut path = inclusion_proof(&leaves[..], index, size).expect("inclusion_proof should succeed");
             prop_assert!(verify_inclusion(leaf, index, &new, &path));

@@ -246,8 +246,10 @@ backup 1 1 512 1795200000000
     #[test]
     fn altered_or_foreign_receipt_does_not_verify() {
         let cluster = Receipt::parse(TEXT).expect("valid receipt").cluster;
-        let (own, foreign) = (signer(cluster, 1), signer(ClusterId([9; 16]), 1));
-        let (note, key) = (own.sign(TEXT), own.verifier());
+        let own = signer(cluster, 1);
+        let foreign = signer(ClusterId([9; 16]), 1);
+        let note = own.sign(TEXT);
+        let key = own.verifier();
         assert!(Receipt::open(&note, &key).is_ok());
         let altered = note.replace("backup 1 1 512 1795200000000\n", "");
         assert_eq!(Receipt::open(&altered, &key), Err(NoteError::InvalidSignature.into()));

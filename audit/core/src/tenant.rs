@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn only_authorized_calls_are_charged_to_the_resource() {
-        let (denied, failed) = (Outcome::Deny(Reason::NotFound), Outcome::Fail(Reason::InvalidArgument));
+        let denied = Outcome::Deny(Reason::NotFound);
+        let failed = Outcome::Fail(Reason::InvalidArgument);
         let prefixes: PathPrefixes =
             [("/billing".to_owned(), NamespaceName::default_namespace())].into_iter().collect();
         for (principal, action, outcome, expected) in [

@@ -49,9 +49,11 @@ impl TileBuilder {
 
     /// Adds a leaf and returns the full tiles that it completes.
     pub fn push(&mut self, leaf: &[u8]) -> Vec<Tile> {
-        let (index, hash) = (self.frontier.size(), leaf_hash(leaf));
+        let index = self.frontier.size();
+        let hash = leaf_hash(leaf);
         let mut peaks = self.frontier.peaks().iter().rev();
-        let (mut node, mut tiles) = (hash, Vec::new());
+        let mut node = hash;
+        let mut tiles = Vec::new();
         for (level, hashes) in self.levels.iter_mut().enumerate() {
             hashes.extend_from_slice(&node.0);
             let position = index >> (HEIGHT * level);
@@ -137,7 +139,8 @@ fn complete_tile(level: usize, index: u64, width: u64, bytes: Vec<u8>) -> Option
 }
 
 fn tile_path(level: &str, index: u64, width: u64) -> String {
-    let (mut digits, mut rest) = (format!("{:03}", index % 1_000), index / 1_000);
+    let mut digits = format!("{:03}", index % 1_000);
+    let mut rest = index / 1_000;
     while rest > 0 {
         digits = format!("x{:03}/{digits}", rest % 1_000);
         rest /= 1_000;

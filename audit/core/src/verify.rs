@@ -334,7 +334,8 @@ mod tests {
 
     #[test]
     fn conflicting_heads_reveal_fork() {
-        let (one, mut other) = (log(10), log(10));
+        let one = log(10);
+        let mut other = log(10);
         other[4] = leaf(4, "keys/b");
         let report = verify_log(LOG, &one, &[head(&one, 10), head(&other, 10)]);
         assert!(report.findings.contains(&Finding::ConflictingHeads { size: 10 }), "{report:?}");

@@ -60,7 +60,8 @@ impl CompressedSegment {
     /// Parses a file name of the form `{first}-{end}.zst`. The file is not read.
     pub(super) fn from_path(path: &Path, len: u64) -> Option<Self> {
         let (first, end) = path.file_name()?.to_str()?.strip_suffix(".zst")?.split_once('-')?;
-        let (first, end) = (first.parse().ok()?, end.parse().ok()?);
+        let first = first.parse().ok()?;
+        let end = end.parse().ok()?;
         (first < end).then(|| Self { first, end, path: path.to_owned(), len })
     }
 
@@ -113,7 +114,8 @@ impl SegmentBuilder {
         let mut lines = block.leaves.join(&b'\n');
         lines.push(b'\n');
         let compressed = self.compressor.compress(&lines)?;
-        let (start, offset) = (block.start.clone(), self.bytes.len() as u64);
+        let start = block.start.clone();
+        let offset = self.bytes.len() as u64;
         self.blocks.push(BlockEntry { start, offset, compressed_len: compressed.len(), len: lines.len() });
         self.bytes.extend_from_slice(&compressed);
         self.end = block.end();
@@ -131,7 +133,8 @@ impl SegmentBuilder {
         bytes.extend(length(table.len())?.into_iter().chain(crc32fast::hash(&table).to_le_bytes()));
         bytes.extend_from_slice(FOOTER_MAGIC);
 
-        let (path, temporary) = (dir.join(format!("{first:020}-{end:020}.zst")), dir.join("compressing.tmp"));
+        let path = dir.join(format!("{first:020}-{end:020}.zst"));
+        let temporary = dir.join("compressing.tmp");
         let written = File::create(&temporary).and_then(|mut file| {
             file.write_all(&bytes)?;
             file.sync_all()?;
@@ -146,7 +149,8 @@ impl SegmentBuilder {
 
 /// Reads the block table at the end of a file of `len` bytes. Returns `None` if it is invalid or unreadable.
 fn read_table(file: &File, len: u64) -> Option<Vec<BlockEntry>> {
-    let (mut footer, footer_offset) = ([0; FOOTER_BYTES], len.checked_sub(FOOTER_BYTES as u64)?);
+    let mut footer = [0; FOOTER_BYTES];
+    let footer_offset = len.checked_sub(FOOTER_BYTES as u64)?;
     file.read_exact_at(&mut footer, footer_offset).ok()?;
     let (table_len, checksum) = footer.strip_suffix(FOOTER_MAGIC)?.split_first_chunk()?;
     let table_len = u32::from_le_bytes(*table_len);

@@ -84,7 +84,8 @@ impl LogFile for RealFile {
 
     fn truncate(&mut self, len: u64) -> io::Result<()> {
         self.file.set_len(len)?;
-        (self.len, self.allocated_len) = (len, len);
+        self.len = len;
+        self.allocated_len = len;
         Ok(())
     }
 }

@@ -139,7 +139,8 @@ impl LogFiles {
 
     /// Returns the ranges before the last segment that are neither stored nor pruned.
     pub(super) fn missing(&self) -> Vec<Range<u64>> {
-        let (mut next, mut missing) = (self.pruned(), Vec::new());
+        let mut next = self.pruned();
+        let mut missing = Vec::new();
         self.with_segments(|segments| {
             for range in segments.iter().map(Segment::range) {
                 missing.extend(Some(next..range.start).filter(|gap| !gap.is_empty()));
@@ -151,7 +152,8 @@ impl LogFiles {
 
     /// Returns the error for a record that no segment contains.
     pub(super) fn not_stored(&self, index: u64) -> ReadError {
-        let (log, pruned) = (self.log, self.pruned());
+        let log = self.log;
+        let pruned = self.pruned();
         if index < pruned {
             return ReadError::Pruned { log, start: pruned };
         }
@@ -176,7 +178,8 @@ impl LogReader<'_> {
         for leaf in leaves.drain(..skipped) {
             start.push(&leaf);
         }
-        let (mut chunk, mut bytes) = (Chunk { start, leaves: Vec::new() }, 0_usize);
+        let mut chunk = Chunk { start, leaves: Vec::new() };
+        let mut bytes = 0_usize;
         loop {
             for leaf in leaves {
                 bytes = bytes.saturating_add(leaf.len());

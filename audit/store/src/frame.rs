@@ -201,7 +201,8 @@ mod tests {
 
     #[test]
     fn frames_round_trip_and_detect_corruption() {
-        let (mut writer, mut bytes) = (Tail::default(), Vec::new());
+        let mut writer = Tail::default();
+        let mut bytes = Vec::new();
         for (synced, leaf) in [(0, "one"), (0, "two"), (2, "three")] {
             writer.push(synced, leaf.as_bytes(), &mut bytes);
         }

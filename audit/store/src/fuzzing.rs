@@ -11,7 +11,9 @@ use crate::{frame, search};
 #[must_use]
 pub fn audit_file(bytes: &[u8]) -> Option<Vec<u8>> {
     let (header, length) = Header::read(bytes)?;
-    let (mut again, mut tail, mut writer) = (header.to_bytes(), header.tail.clone(), header.tail);
+    let mut again = header.to_bytes();
+    let mut tail = header.tail.clone();
+    let mut writer = header.tail;
     let mut rest = bytes.get(length..)?;
     while let Some(frame) = tail.read_frame(rest) {
         writer.push(frame.synced, frame.leaf, &mut again);

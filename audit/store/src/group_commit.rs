@@ -37,7 +37,8 @@ impl GroupCommit {
     /// Waits for the next group of jobs. `callers` were in the last batch, or queued during its sync.
     pub(super) fn wait<T>(&mut self, callers: usize, jobs: &mpsc::Receiver<T>) {
         self.callers = (callers * DECAY_PARTS).max(self.callers - self.callers.div_ceil(DECAY_PARTS));
-        let (size, started) = (self.callers / DECAY_PARTS / 2, Instant::now());
+        let size = self.callers / DECAY_PARTS / 2;
+        let started = Instant::now();
         if size < 2 {
             return;
         }
@@ -68,7 +69,8 @@ mod tests {
 
     #[test]
     fn timeout_forgets_the_callers_that_left() {
-        let ((mut group, _), (_sender, jobs)) = (GroupCommit::new(Duration::ZERO), mpsc::channel::<()>(1));
+        let (mut group, _) = GroupCommit::new(Duration::ZERO);
+        let (_sender, jobs) = mpsc::channel::<()>(1);
         group.wait(256, &jobs);
         // This would block if the writer still expected a group.
         group.wait_max = Duration::MAX;

@@ -60,7 +60,8 @@ impl Log {
         committed: &Head,
         observer: Option<Observer>,
     ) -> Result<Self, OpenError> {
-        let (name, log_dir) = (committed.log, dir.join(committed.log.to_string()));
+        let name = committed.log;
+        let log_dir = dir.join(committed.log.to_string());
         let marker = Marker::new(&log_dir);
         let recovered = recover(&*options.disk, &log_dir, committed).inspect_err(|_| marker.invalidate())?;
         if recovered.truncated_bytes > 0 {
@@ -75,7 +76,8 @@ impl Log {
             .name(format!("audit-{name}"))
             .spawn(move || writer.run(job_rx, group))
             .map_err(OpenError::io(dir))?;
-        let (jobs, writer) = (Mutex::new(Some(jobs)), thread.thread().clone());
+        let jobs = Mutex::new(Some(jobs));
+        let writer = thread.thread().clone();
         Ok(Self { name, files, syncer, group_size, jobs, thread: Mutex::new(Some(thread)), writer })
     }
 

@@ -167,7 +167,9 @@ impl AuditStore {
     ) -> Result<Vec<SegmentInfo>, ReadError> {
         self.run_blocking(move |shared| {
             let log = shared.log(log)?;
-            let (mut found, mut bytes, mut reader) = (Vec::new(), 0, log.files.reader());
+            let mut found = Vec::new();
+            let mut bytes = 0;
+            let mut reader = log.files.reader();
             for segment in log.files.closed_segments() {
                 bytes += segment.len();
                 let end = segment.range().end;
@@ -194,10 +196,12 @@ impl AuditStore {
         self.run_blocking(move |shared| {
             let logs = shared.all_logs();
             let step = (logs.iter().map(|log| log.files.len()).sum::<u64>() / SAMPLE_BLOCKS).max(1);
-            let (mut usage, mut offset) = (BTreeMap::new(), step / 2);
+            let mut usage = BTreeMap::new();
+            let mut offset = step / 2;
             for log in logs {
                 for segment in log.files.with_segments(<[Segment]>::to_vec) {
-                    let (Range { start, end }, len) = (segment.range(), segment.len());
+                    let Range { start, end } = segment.range();
+                    let len = segment.len();
                     while offset < len {
                         let block = log.files.reader().block(start + (end - start) * offset / len, end);
                         let sizes = compressed_size_by_tenant(log.files.log, &block.unwrap_or_default(), &prefixes);
@@ -224,7 +228,8 @@ impl Shared {
             return Ok(());
         };
         let range = chunk.start.size()..chunk.end().min(gap.end);
-        let (mut start, mut leaves) = (chunk.start, chunk.leaves.into_iter());
+        let mut start = chunk.start;
+        let mut leaves = chunk.leaves.into_iter();
         self.write_compressed(files, range, |block| {
             let block = Chunk { start: start.clone(), leaves: leaves.by_ref().take(block.count()).collect() };
             start = block.end_frontier();
@@ -262,7 +267,8 @@ impl Shared {
         range: Range<u64>,
         mut read_block: impl FnMut(Range<u64>) -> Result<Chunk, ReadError>,
     ) -> io::Result<()> {
-        let (mut builder, mut summary) = (SegmentBuilder::new()?, Summary::default());
+        let mut builder = SegmentBuilder::new()?;
+        let mut summary = Summary::default();
         for block in blocks(range) {
             let block = read_block(block).map_err(io::Error::other)?;
             builder.push(&block)?;

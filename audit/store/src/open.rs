@@ -99,7 +99,8 @@ impl PartialAuditStore {
         let cluster = Arc::new(cluster);
         let logs = copies.into_iter().map(Arc::new).chain([Arc::clone(&own), Arc::clone(&cluster)]);
         let logs = RwLock::new(logs.map(|log| (log.files.log, log)).collect::<BTreeMap<_, _>>());
-        let (index, maintenance) = (Index::new(&dir), Mutex::new(false));
+        let index = Index::new(&dir);
+        let maintenance = Mutex::new(false);
         let possible_loss = Mutex::new(own.syncer.marker.possible_loss(own.size()));
         let shared =
             Shared { dir, options, own, cluster, logs, index, reserve, budget_bytes, maintenance, possible_loss };
@@ -129,10 +130,12 @@ impl PartialAuditStore {
         let reserve = Arc::new(Reserve::open(&path, reserve_bytes).map_err(OpenError::io(&path))?);
 
         let segment_bytes = AUDIT_SEGMENT_BYTES_MAX.min(budget_bytes / SEGMENT_DIVISOR);
-        let (group_wait_max, unsynced_age_max) = (GROUP_WAIT_MAX, UNSYNCED_AGE_MAX);
+        let group_wait_max = GROUP_WAIT_MAX;
+        let unsynced_age_max = UNSYNCED_AGE_MAX;
         let mut options = WriterOptions { disk: Arc::new(RealDisk), segment_bytes, group_wait_max, unsynced_age_max };
         configure(&mut options);
-        let (options, own) = (Arc::new(options), LogName::Node(node));
+        let options = Arc::new(options);
+        let own = LogName::Node(node);
         let cluster = Log::open(&options, Some(&reserve), dir, cluster_head, None)?;
         let names = std::fs::read_dir(dir).map_err(OpenError::io(dir))?.flatten();
         let names = names.filter_map(|entry| LogName::parse(entry.file_name().to_str()?));

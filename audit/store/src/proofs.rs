@@ -64,7 +64,8 @@ impl SubtreeHashes for StoredTree<'_> {
 
 /// Returns the root of the `1 << level` leaves that start at `index << level`.
 fn subtree_root(reader: &mut LogReader<'_>, level: u32, index: u64) -> Result<Hash, ReadError> {
-    let (start, end) = (index << level, (index + 1) << level);
+    let start = index << level;
+    let end = (index + 1) << level;
     let root = if index.is_multiple_of(2) {
         // A left child is part of every frontier from its own end until its right sibling is complete.
         let size = reader.files.next_stored_size(end).filter(|size| size >> level == index + 1);

@@ -106,7 +106,8 @@ impl<'a> LeafFields<'a> {
         let mut parts = leaf.split(|byte| *byte == b'"');
         let mut skip_and_read = |skipped| std::str::from_utf8(parts.nth(skipped)?).ok();
         let at = Time(skip_and_read(10)?.strip_prefix(':')?.strip_suffix(',')?.parse().ok()?);
-        let (principal, action) = (current_principal(skip_and_read(2)?), current_action(skip_and_read(3)?));
+        let principal = current_principal(skip_and_read(2)?);
+        let action = current_action(skip_and_read(3)?);
         Some(Self { at, principal, action, resource: skip_and_read(3)?, outcome: skip_and_read(3)? })
     }
 }

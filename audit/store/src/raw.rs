@@ -46,7 +46,8 @@ impl Layout {
 
     /// Adds a record that ends at file offset `len` and leaves the log at `tail`.
     pub(super) fn push(&mut self, tail: &Tail, len: u64) {
-        (self.end, self.len) = (tail.frontier.size(), len);
+        self.end = tail.frontier.size();
+        self.len = len;
         if self.end.is_multiple_of(AUDIT_BLOCK_RECORDS) {
             self.blocks.push(BlockStart { offset: len, tail: tail.clone() });
         }
@@ -78,7 +79,8 @@ impl RawSegment {
     pub(super) fn extend(&self, added: Layout) {
         let mut layout = self.layout.write();
         layout.blocks.extend(added.blocks);
-        (layout.end, layout.len) = (added.end, added.len);
+        layout.end = added.end;
+        layout.len = added.len;
     }
 
     /// Reads the block that contains position `index`, up to record `until`. Verifies each frame's chain hash.
@@ -91,7 +93,8 @@ impl RawSegment {
             let block = block.ok_or_else(|| damaged(index, "the segment starts after the record"))?;
             (block.clone(), layout.blocks.get(next).map_or(layout.len, |next| next.offset))
         };
-        let (mut chunk, mut chain) = (Chunk { start: tail.frontier, leaves: Vec::new() }, tail.chain);
+        let mut chunk = Chunk { start: tail.frontier, leaves: Vec::new() };
+        let mut chain = tail.chain;
         if chunk.end() >= until {
             return Ok(chunk);
         }
@@ -104,7 +107,8 @@ impl RawSegment {
         while !rest.is_empty() && chunk.end() < until {
             let frame = frame::read(&chain, rest).ok_or_else(|| damaged(chunk.end(), "chain hash mismatch"))?;
             chunk.leaves.push(frame.leaf.to_vec());
-            (chain, rest) = (frame.chain, rest.get(frame.len..).unwrap_or_default());
+            chain = frame.chain;
+            rest = rest.get(frame.len..).unwrap_or_default();
         }
         Ok(chunk)
     }

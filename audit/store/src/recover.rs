@@ -82,7 +82,8 @@ pub(super) fn create_segment(disk: &dyn Disk, files: &LogFiles, tail: &Tail) -> 
 /// the directory if needed, and removes the files that a crash left behind.
 fn list(dir: &Path) -> std::io::Result<(Vec<CompressedSegment>, Vec<u64>)> {
     create_dir_durably(dir)?;
-    let (mut compressed, mut raw) = (Vec::new(), Vec::new());
+    let mut compressed = Vec::new();
+    let mut raw = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let path = entry.path();
@@ -114,7 +115,8 @@ struct Scanner<'a> {
 
 impl Scanner<'_> {
     fn scan(&mut self, first: u64, is_last: bool) -> Result<Layout, OpenError> {
-        let (log, path) = (self.committed.log, RawSegment::path(self.dir, first));
+        let log = self.committed.log;
+        let path = RawSegment::path(self.dir, first);
         let bytes = std::fs::read(&path).map_err(OpenError::io(&path))?;
         let damaged = |index, reason| OpenError::Damaged { log, index, file: path.clone(), reason };
         let header = Header::read(&bytes).filter(|(header, _)| header.log == log);
@@ -149,7 +151,8 @@ impl Scanner<'_> {
                 return Err(damaged(size, "invalid record, although a later record shows that it was durable"));
             }
         }
-        (self.tail, self.torn_bytes) = (tail, torn_len as u64);
+        self.tail = tail;
+        self.torn_bytes = torn_len as u64;
         Ok(layout)
     }
 

@@ -66,7 +66,8 @@ pub(super) fn search<'a>(
     if let Some((log, _)) = token.iter().flat_map(|token| &token.below).find(|(log, below)| !reaches(**log, **below)) {
         return Err(ReadError::BehindPageToken(*log));
     }
-    let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut bytes = 0;
     while records.len() < page_size.clamp(1, PAGE_SIZE_MAX) && bytes < PAGE_LEAF_BYTES {
         for scan in &mut scans {
             scan.advance(&mut budget)?;
@@ -128,7 +129,8 @@ impl LogScan<'_> {
 
     /// Collects the matches in the block that ends at `self.below`, and returns the index at which that block starts.
     fn scan_block(&mut self, segment: &Segment, pruned: u64, budget: &mut u64) -> Result<u64, ReadError> {
-        let (first, number) = (segment.range().start, (self.below - 1) / AUDIT_BLOCK_RECORDS);
+        let first = segment.range().start;
+        let number = (self.below - 1) / AUDIT_BLOCK_RECORDS;
         let start = first.max(number * AUDIT_BLOCK_RECORDS);
         if let Segment::Compressed(segment) = segment {
             if self.candidates.as_ref().is_none_or(|(current, _)| *current != first) {

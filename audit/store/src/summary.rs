@@ -22,11 +22,14 @@ pub(super) struct Summary {
 impl Summary {
     /// Adds the segment's next block.
     pub(super) fn push(&mut self, block: &Chunk) {
-        let (mut earliest, mut latest, mut values) = (Time::NEVER, Time::EPOCH, Vec::new());
+        let mut earliest = Time::NEVER;
+        let mut latest = Time::EPOCH;
+        let mut values = Vec::new();
         let mut previous = [""; 4];
         let leaves: Vec<_> = block.leaves.iter().filter_map(|leaf| LeafFields::scan(leaf)).collect();
         for fields in &leaves {
-            (earliest, latest) = (earliest.min(fields.at), latest.max(fields.at));
+            earliest = earliest.min(fields.at);
+            latest = latest.max(fields.at);
             let current = [&*fields.principal, fields.action, fields.outcome, fields.resource];
             if current != previous {
                 values.extend([&*fields.principal, fields.action, fields.outcome]);
@@ -46,7 +49,8 @@ impl Summary {
         let principal = query.leaf_principal();
         let resource =
             query.resource_prefix.as_deref().and_then(|prefix| resource_prefixes(prefix.trim_end_matches('/')).last());
-        let (action, outcome) = (query.action.map(|action| action.as_str()), query.outcome.map(|kind| kind.as_str()));
+        let action = query.action.map(|action| action.as_str());
+        let outcome = query.outcome.map(|kind| kind.as_str());
         let required: Vec<u32> =
             [principal.as_deref(), resource, action, outcome].into_iter().flatten().map(term).collect();
         let is_candidate = |((earliest, latest), terms): (&(Time, Time), &Vec<u32>)| {

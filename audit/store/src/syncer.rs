@@ -75,7 +75,8 @@ impl Syncer {
         let backlog = self.backlog.lock();
         let count = backlog.as_ref().map_or(0, VecDeque::len);
         let Some(last) = backlog.iter().flatten().chain(&newest).next_back() else { return Ok(()) };
-        let (sync, _write) = (Arc::clone(&last.sync), self.writes.start());
+        let sync = Arc::clone(&last.sync);
+        let _write = self.writes.start();
         drop(backlog);
         sync().map_err(|error| self.disable(format!("sync failed: {error}; fix the disk and restart the node")))?;
         let deferred: Vec<_> = self.backlog.lock().iter_mut().flat_map(|backlog| backlog.drain(..count)).collect();

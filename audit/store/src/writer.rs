@@ -99,7 +99,8 @@ impl Writer {
         syncer: Arc<Syncer>,
     ) -> Self {
         let RecoveredLog { files, tail, active, truncated_bytes: _ } = recovered;
-        let (log, offset) = (files.log, active.segment.len());
+        let log = files.log;
+        let offset = active.segment.len();
         Self { log, options, files: Arc::new(files), active, tail, offset, reserve, syncer }
     }
 
@@ -211,9 +212,11 @@ impl Writer {
         self.syncer.check_enabled()?;
         let _write = self.syncer.writes.start();
         self.write(bytes)?;
-        let (segment, sync) = (Arc::clone(&self.active.segment), self.active.file.sync_fn());
+        let segment = Arc::clone(&self.active.segment);
+        let sync = self.active.file.sync_fn();
         let frontier = tail.frontier.clone();
-        (self.tail, self.offset) = (tail, layout.len);
+        self.tail = tail;
+        self.offset = layout.len;
         let batch = WrittenBatch { segment, sync, layout, frontier, events, written_at: Instant::now() };
         if is_deferred {
             self.syncer.defer(batch, self.options.unsynced_age_max)?;
@@ -245,7 +248,8 @@ impl Writer {
         self.syncer.sync(None)?;
         let skips_ahead = start.size() > self.tail.frontier.size();
         let tail = if skips_ahead { Tail { frontier: start, ..Tail::default() } } else { self.tail.clone() };
-        let (previous, first) = (Arc::clone(&self.active.segment), tail.frontier.size());
+        let previous = Arc::clone(&self.active.segment);
+        let first = tail.frontier.size();
         let is_empty = previous.end() == previous.first;
         if is_empty && !skips_ahead && previous.path.exists() {
             return Ok(());
@@ -255,7 +259,9 @@ impl Writer {
             Ok(active) => {
                 self.trim_preallocation();
                 self.syncer.durable.send_replace(tail.frontier.clone());
-                (self.offset, self.active, self.tail) = (active.segment.len(), active, tail);
+                self.offset = active.segment.len();
+                self.active = active;
+                self.tail = tail;
                 if is_empty && skips_ahead {
                     let _ = self.files.remove(&Segment::Raw(previous));
                 }

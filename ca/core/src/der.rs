@@ -138,7 +138,10 @@ pub(crate) fn time(at: Time) -> Vec<u8> {
 
 pub(crate) fn generalized_time(at: Time) -> Vec<u8> {
     let at = OffsetDateTime::UNIX_EPOCH + std::time::Duration::from_millis(whole_seconds(at).0);
-    let (year, month, day, (hour, minute, second)) = (at.year(), u8::from(at.month()), at.day(), at.time().as_hms());
+    let year = at.year();
+    let month = u8::from(at.month());
+    let day = at.day();
+    let (hour, minute, second) = at.time().as_hms();
     encode_tlv(GENERALIZED_TIME, format!("{year}{month:02}{day:02}{hour:02}{minute:02}{second:02}Z").as_bytes())
 }
 

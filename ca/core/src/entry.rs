@@ -250,7 +250,8 @@ impl Entry {
     pub fn correct_times(&mut self, event: impl Fn(Time) -> Time, deadline: impl Fn(Time, Time) -> Time) {
         let set_at = self.expiry_changed.unwrap_or(self.created);
         self.spec.expires = self.spec.expires.map(|expires| deadline(expires, set_at));
-        (self.created, self.expiry_changed) = (event(self.created), self.expiry_changed.map(&event));
+        self.created = event(self.created);
+        self.expiry_changed = self.expiry_changed.map(&event);
     }
 
     /// Returns the entry's spec.

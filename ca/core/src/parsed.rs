@@ -130,7 +130,8 @@ impl ParsedCertificate {
 
     /// Returns the fields of a certificate, and the OID of an extension that is malformed or repeated, if there is one.
     pub(crate) fn from_x509(certificate: &X509Certificate<'_>) -> (Self, Option<String>) {
-        let (tbs, mut defect) = (&certificate.tbs_certificate, None);
+        let tbs = &certificate.tbs_certificate;
+        let mut defect = None;
         let mut parsed = Self {
             serial: tbs.raw_serial().to_vec(),
             issuer: tbs.issuer.as_raw().to_vec(),
@@ -188,7 +189,8 @@ impl ParsedCertificate {
                 self.purposes = Some(oids.iter().map(|oid| encode_tlv(der::OID, oid.as_bytes())).collect());
             }
             ParsedExtension::BasicConstraints(basic) => {
-                (self.is_ca, self.path_length) = (basic.ca, basic.path_len_constraint);
+                self.is_ca = basic.ca;
+                self.path_length = basic.path_len_constraint;
             }
             ParsedExtension::NameConstraints(constraints) => {
                 self.permitted = constraints.permitted_subtrees.iter().flatten().map(parse_subtree).collect();

@@ -237,10 +237,8 @@ mod tests {
 
     #[test]
     fn target_has_canonical_form_and_one_owner() {
-        let (td, pay) = (
-            TrustDomain::parse("td").expect("valid trust domain"),
-            NamespaceName::parse("pay").expect("valid namespace"),
-        );
+        let td = TrustDomain::parse("td").expect("valid trust domain");
+        let pay = NamespaceName::parse("pay").expect("valid namespace");
         for (text, owned) in [
             ("spiffe://td/ns/pay/api", true),
             ("spiffe://td/ns/pay/{service}", true),

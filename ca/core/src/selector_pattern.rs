@@ -27,7 +27,8 @@ impl Pattern {
     /// variable that could match several selectors of one process, such as a gid, because its value would be ambiguous.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         let template = Template::parse(text)?;
-        let (variables, example) = (template.variables().len(), template.fill_all_with("1"));
+        let variables = template.variables().len();
+        let example = template.fill_all_with("1");
         match (variables, Selector::parse(&example)?) {
             (0, selector) => Ok(Self::Literal(selector)),
             (1, Selector::UnixUid(_) | Selector::UnixPath(_) | Selector::Node { .. }) => Ok(Self::Templated(template)),

@@ -116,7 +116,8 @@ impl Template {
     #[must_use]
     pub fn values_in(&self, id: &str) -> Option<TemplateValues> {
         let mut values = TemplateValues::default();
-        let (parts, id_parts) = (self.0.split('/'), id.split('/'));
+        let parts = self.0.split('/');
+        let id_parts = id.split('/');
         let is_match = parts.clone().count() == id_parts.clone().count()
             && parts.zip(id_parts).all(|(part, text)| Self(part.to_owned()).matches(text, &mut values));
         is_match.then_some(values)

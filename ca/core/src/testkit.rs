@@ -37,7 +37,8 @@ pub(crate) struct TestCa {
 impl TestCa {
     pub(crate) fn new(trust_domain: &str) -> Self {
         let trust_domain = TrustDomain::parse(trust_domain).expect("valid trust domain");
-        let (signer, jwt_signer) = (P256Signer::generate(), P256Signer::generate());
+        let signer = P256Signer::generate();
+        let jwt_signer = P256Signer::generate();
         let certificate =
             generate_authority(NodeId(1), &trust_domain, &signer, serial(), NOW).expect("certificate is created");
         let mut authority =
@@ -111,7 +112,8 @@ pub(crate) fn leaf_params(validity: Range<Time>) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.serial_number = Some(serial().as_bytes().to_vec().into());
     params.distinguished_name = DistinguishedName::new();
-    (params.not_before, params.not_after) = (x509_time(validity.start), x509_time(validity.end));
+    params.not_before = x509_time(validity.start);
+    params.not_after = x509_time(validity.end);
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

@@ -87,7 +87,8 @@ pub async fn download(
     version: Option<u32>,
     is_pem: bool,
 ) -> Result<Download, Refusal> {
-    let (mut size, mut files) = (0, Vec::new());
+    let mut size = 0;
+    let mut files = Vec::new();
     let unsealed = serving_node(node).await?;
     let state = unsealed.state();
     for (number, _) in select(&state, name, version)?.1.into_iter().rev() {
@@ -136,7 +137,8 @@ pub(crate) fn entry(serial: Serial, row: &Certificate) -> Option<RevokedCertific
 
 /// Returns the current CRL of a version. If signing fails, returns a valid one with the same revocations.
 async fn current(unsealed: &Arc<UnsealedNode>, name: &CertificateIssuerName, version: u32) -> Result<Crl, Refusal> {
-    let (cache, now) = (unsealed.local::<CrlCache>(), unsealed.now());
+    let cache = unsealed.local::<CrlCache>();
+    let now = unsealed.now();
     let (key, queue, wanted) = {
         let state = unsealed.state();
         let (issuer, row) = select_one(&state, name, version)?;
@@ -148,7 +150,8 @@ async fn current(unsealed: &Arc<UnsealedNode>, name: &CertificateIssuerName, ver
         return Ok(crl.clone());
     }
     let fallback = cached.filter(|crl| crl.can_replace(&wanted, now));
-    let (unsealed, issuer) = (Arc::clone(unsealed), name.clone());
+    let unsealed = Arc::clone(unsealed);
+    let issuer = name.clone();
     let refresh = move || {
         // An earlier job in the queue may have signed it.
         let cached = unsealed.local::<CrlCache>().crls.lock().latest.get(&key).cloned();
@@ -263,7 +266,8 @@ fn sign(unsealed: &UnsealedNode, name: &CertificateIssuerName, version: u32) -> 
     let id = CrlId::of(&state, issuer, unsealed.now());
     // A CRL covers all certificates with its issuer name, whichever key signed them (RFC 5280 §5). A client may
     // therefore check a certificate with the CRL of another version.
-    let (this_update, mut entries) = (id.this_update, Vec::new());
+    let this_update = id.this_update;
+    let mut entries = Vec::new();
     for key in issuer.versions.values().map(|version| &version.key.id) {
         entries.extend(state.imported_revocations(key).flat_map(RevocationList::entries));
         let listed = state.revoked_certificates(key, this_update.before(CRL_EXPIRED_RETENTION));
@@ -328,8 +332,10 @@ mod tests {
 
     #[test]
     fn older_crl_is_served_only_while_it_is_true_and_valid() {
-        let (signed, day) = (PERIOD_START.after(CRL_PERIOD), Millis::from_days(1));
-        let (file, id) = (SharedFile::new(&[]), CrlId::new(7, 1, Some(PERIOD_START), signed));
+        let signed = PERIOD_START.after(CRL_PERIOD);
+        let day = Millis::from_days(1);
+        let file = SharedFile::new(&[]);
+        let id = CrlId::new(7, 1, Some(PERIOD_START), signed);
         let crl = Crl { der: file.clone(), pem: file, id, next_update: PERIOD_START.after(day) };
         let later = signed.after(Millis::from_hours(2));
         assert!(crl.can_replace(&CrlId::new(8, 1, Some(PERIOD_START), later), later));
@@ -339,7 +345,8 @@ mod tests {
 
     #[test]
     fn stalled_downloads_end_before_they_exceed_the_memory_limit() {
-        let (mut crls, size) = (Crls::default(), 2 * CHUNK_BYTES);
+        let mut crls = Crls::default();
+        let size = 2 * CHUNK_BYTES;
         let mut downloads = Vec::new();
         for number in 0..5 {
             let file = || SharedFile::new(&vec![number; size]);

@@ -66,7 +66,9 @@ async fn current(
     let share = status.namespace.clone();
     let share = share.map_or_else(|| Share::Address(source.map(|it| Source::from_ip(it.ip()))), Share::Namespace);
     drop(status);
-    let (owned_node, owned_issuer, owned_request) = (Arc::clone(&unsealed), issuer.clone(), request.clone());
+    let owned_node = Arc::clone(&unsealed);
+    let owned_issuer = issuer.clone();
+    let owned_request = request.clone();
     let response = queue.run(share, cached, move || sign(&owned_node, &owned_issuer, &owned_request)).await?;
     if response.revocation != Status::read(&unsealed, &issuer, &request)?.revocation {
         return Err(Refusal::new(Reason::Conflict, "the certificate was revoked while its response was signed"));
@@ -83,7 +85,8 @@ fn sign(unsealed: &UnsealedNode, issuer: &CertificateIssuerName, request: &OcspR
     }
     let key = certificate_issuers::load(&unsealed.keyring, &unsealed.state(), &status.version.key)?;
     let this_update = status.now.before(SVID_BACKDATE);
-    let (revocation, validity) = (status.revocation, this_update..this_update.after(status.lifetime));
+    let revocation = status.revocation;
+    let validity = this_update..this_update.after(status.lifetime);
     let der = request.sign_response(&key, status.version.chain.as_ref().ok_or_else(unknown)?, revocation, &validity);
     let der = der.map_err(|error| issue_error_to_refusal(error.into()))?.into();
     let response = Response { der, revocation, validity };
@@ -111,7 +114,9 @@ impl Status {
     /// Fails without a lease, and with `NotFound` for a serial number that the issuer cannot have signed.
     fn read(unsealed: &UnsealedNode, issuer: &CertificateIssuerName, request: &OcspRequest) -> Result<Self, Refusal> {
         unsealed.lease.check(ClockReading::now())?;
-        let (state, now, serial) = (unsealed.state(), unsealed.now(), &request.serial);
+        let state = unsealed.state();
+        let now = unsealed.now();
+        let serial = &request.serial;
         let issuer = state.certificate_issuer(issuer).ok_or_else(unknown)?;
         let mut versions = issuer.versions.values().rev();
         let version = versions.find(|row| row.chain.as_ref().is_some_and(|chain| request.is_for(chain)));
@@ -207,7 +212,8 @@ impl Cache {
     fn insert(&mut self, request: &OcspRequest, response: Response) {
         let bytes = response.der.len() + ENTRY_OVERHEAD_BYTES;
         if self.newer_bytes + bytes > OCSP_CACHE_BYTES_MAX / 2 {
-            (self.older, self.newer_bytes) = (std::mem::take(&mut self.newer), 0);
+            self.older = std::mem::take(&mut self.newer);
+            self.newer_bytes = 0;
         }
         if self.newer.insert(request.certificate_id(), response).is_none() {
             self.newer_bytes += bytes;

@@ -33,7 +33,8 @@ impl<K: Ord> SigningQueue<K> {
         job: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
         let run = async {
-            let (turn, (sender, receiver)) = (self.0.acquire(key).await?, tokio::sync::oneshot::channel());
+            let turn = self.0.acquire(key).await?;
+            let (sender, receiver) = tokio::sync::oneshot::channel();
             tokio::task::spawn_blocking(move || {
                 let started = Instant::now();
                 drop(sender.send(job()));

@@ -135,7 +135,8 @@ fn normalize_paths(files: &mut [File]) -> io::Result<()> {
 /// Resolves `path` as far as the outermost of `dirs` that contains it, so that a link below a `Scope` stays there.
 fn resolve(path: &Path, dirs: &BTreeSet<PathBuf>) -> PathBuf {
     let candidates = path.ancestors().filter_map(|ancestor| {
-        let (dir, rest) = (ancestor.canonicalize().ok()?, path.strip_prefix(ancestor).ok()?);
+        let dir = ancestor.canonicalize().ok()?;
+        let rest = path.strip_prefix(ancestor).ok()?;
         (dirs.contains(&dir) && rest.components().all(|part| part != Component::ParentDir)).then(|| dir.join(rest))
     });
     candidates.last().unwrap_or_else(|| path.to_owned())

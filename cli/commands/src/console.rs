@@ -26,7 +26,8 @@ pub(crate) struct ConsoleArgs {
 
 /// Creates a login link, prints it and opens it. In the table format, stdout gets only the link.
 pub(crate) async fn run(args: ConsoleArgs, context: &Context) -> Result<(), Failure> {
-    let (client, validate_only) = (context.client().await?, context.dry_run());
+    let client = context.client().await?;
+    let validate_only = context.dry_run();
     let request =
         CreateLoginLinkRequest { ttl: args.ttl.map(to_wire_duration), validate_only, request_id: String::new() };
     let link = client.tokens().create_login_link(request).await?;
@@ -35,9 +36,11 @@ pub(crate) async fn run(args: ConsoleArgs, context: &Context) -> Result<(), Fail
     }
     let addresses: Vec<&str> = client.addresses().map(Address::as_str).collect();
     let url = link_url(&link, &addresses)?;
-    let (expires, session_expires) = (link.expire_time.as_ref(), link.session_expire_time.as_ref());
+    let expires = link.expire_time.as_ref();
+    let session_expires = link.session_expire_time.as_ref();
     if context.format() == Format::Table {
-        let (expires, session_expires) = (table_time(expires), table_time(session_expires));
+        let expires = table_time(expires);
+        let session_expires = table_time(session_expires);
         note(&format!("the link works once and expires {expires}; its session expires {session_expires}"));
     }
     let view = json!({

@@ -58,7 +58,8 @@ pub(crate) fn rewrite(
     rules: &Rules,
     mut replace: impl FnMut(&str) -> String,
 ) -> Result<Vec<u8>, Failure> {
-    let (mut reader, mut output) = (Reader::new(input, syntax, rules)?, Vec::new());
+    let mut reader = Reader::new(input, syntax, rules)?;
+    let mut output = Vec::new();
     loop {
         let rows = futures::executor::block_on(reader.next_chunk())?;
         if rows.is_empty() {

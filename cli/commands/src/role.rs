@@ -77,7 +77,8 @@ impl RoleArgs {
     }
 
     fn to_binding(&self, scope: &Scope) -> Binding {
-        let (principal, role) = (self.principal.to_string(), self.role.to_string());
+        let principal = self.principal.to_string();
+        let role = self.role.to_string();
         Binding { principal, role, scope: scope.to_string(), ..Default::default() }
     }
 }

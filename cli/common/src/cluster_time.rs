@@ -46,7 +46,8 @@ pub fn failure_with_hint(error: chancery_client::Error, time: Option<TimeArg>) -
 
 /// Prints a warning if the local clock differs from the time that a node has just sent.
 pub fn warn_if_skewed(cluster: &Timestamp) {
-    let (local, cluster) = (now(), from_wire_time(cluster));
+    let local = now();
+    let cluster = from_wire_time(cluster);
     if local.0.abs_diff(cluster.0) > CLOCK_SKEW_MAX.0 {
         note(&format!(
             "warning: this machine's clock shows {local}, but the cluster's shows {cluster}: synchronize the wrong \

@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn exit_codes_match_documentation() {
-        let (mut table, page) = (String::new(), include_str!("../../../docs/spec/errors.md"));
+        let mut table = String::new();
+        let page = include_str!("../../../docs/spec/errors.md");
         for reason in &Reason::ALL {
             let exit = Exit::from_reason(*reason) as u8;
             writeln!(table, "{exit} {}", reason.as_str()).expect("writes");

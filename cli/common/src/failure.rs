@@ -40,7 +40,8 @@ impl Failure {
 
     /// Converts a node's refusal of one item of a batch.
     pub fn from_item_refusal(refusal: types::Refusal) -> Self {
-        let (reason, cause) = (refusal.reason, refusal.cause());
+        let reason = refusal.reason;
+        let cause = refusal.cause();
         Self { reason: Some(reason), cause, ..Self::new(Exit::from_reason(reason), refusal.message) }
     }
 

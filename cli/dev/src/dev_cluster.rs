@@ -169,7 +169,8 @@ impl DevCluster {
 
     /// Starts a node. A node that has not joined the cluster yet needs a join token.
     pub(crate) fn start_node(&mut self, index: usize, join_token_file: Option<PathBuf>) -> Result<(), StepError> {
-        let (layout, program) = (&self.layout, &self.program);
+        let layout = &self.layout;
+        let program = &self.program;
         // All nodes share one issuer URL, which points relying parties to the first node.
         let issuer = format!("https://localhost:{}", self.nodes.first().map_or(0, |first| first.ports.web.port()));
         let node =

@@ -24,7 +24,8 @@ const CLIENT_FILE: &str = "admin.pem";
 pub(super) async fn prepare(cluster: &DevCluster) -> Result<Environment, StepError> {
     write_tls_files(cluster).await?;
     let ttl = Some(values::to_wire_duration(ACCESS_TOKEN_TTL_MAX));
-    let (tokens, ca_file) = (cluster.client()?.tokens(), cluster.layout.path(CA_FILE).display().to_string());
+    let tokens = cluster.client()?.tokens();
+    let ca_file = cluster.layout.path(CA_FILE).display().to_string();
     let token = tokens.create(CreateAccessTokenRequest { ttl, ..Default::default() }).await?.token;
     let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.to_string()).collect();
     let variables = [

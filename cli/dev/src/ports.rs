@@ -83,7 +83,8 @@ pub(crate) fn free_addresses(
 ) -> io::Result<Vec<SocketAddr>> {
     let bind = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
     // Every listener stays open until the end, so that no port is tried twice.
-    let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
+    let mut listeners = Vec::new();
+    let mut addresses = Vec::new();
     while addresses.len() < count {
         let listener = bind(preferred(addresses.len()).unwrap_or(0)).or_else(|_| bind(0))?;
         let address = listener.local_addr()?;

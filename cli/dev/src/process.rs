@@ -88,7 +88,8 @@ mod tests {
     #[tokio::test]
     async fn child_exits_when_stdin_closes() {
         let dir = tempfile::tempdir().expect("temp dir");
-        let (script, log) = (["-c", "cat; echo finished >&2"].map(OsString::from), dir.path().join("log"));
+        let script = ["-c", "cat; echo finished >&2"].map(OsString::from);
+        let log = dir.path().join("log");
         Process::start("cat", Path::new("sh"), &script, &log).expect("starts").stop().await;
         assert_eq!(last_line(&log), "finished");
     }

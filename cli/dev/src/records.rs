@@ -24,7 +24,8 @@ pub(crate) async fn read(
     start: u64,
     mut visit: impl FnMut(Record) -> Result<(), StepError>,
 ) -> Result<u64, StepError> {
-    let (mut next, mut end) = (start, None);
+    let mut next = start;
+    let mut end = None;
     loop {
         let request = ListRecordsRequest { log: log.to_owned(), start_index: next, page_size: PAGE_SIZE };
         let page = node.audit().list(request).await?;

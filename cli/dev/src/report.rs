@@ -203,7 +203,8 @@ mod tests {
 
     #[test]
     fn wrapping_never_splits_a_word() {
-        let (fitting, long) = ("x".repeat(DETAIL_WIDTH - 2), "y".repeat(DETAIL_WIDTH + 1));
+        let fitting = "x".repeat(DETAIL_WIDTH - 2);
+        let long = "y".repeat(DETAIL_WIDTH + 1);
         assert_eq!(wrap(&format!("{fitting} a b {long} c")), format!("{fitting} a\nb\n{long}\nc"));
     }
 

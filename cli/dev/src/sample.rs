@@ -69,7 +69,8 @@ impl PlaintextFile {
         file.by_ref().take(UNARY_PLAINTEXT_BYTES_MAX as u64).read_to_end(&mut prefix).map_err(unreadable)?;
         let mut hash = crypto::hash::Sha256::new();
         hash.update(&prefix);
-        let (mut bytes, mut buffer) = (prefix.len() as u64, vec![0; 1_024 * 1_024]);
+        let mut bytes = prefix.len() as u64;
+        let mut buffer = vec![0; 1_024 * 1_024];
         loop {
             let count = file.read(&mut buffer).map_err(unreadable)?;
             let Some(read) = buffer.get(..count).filter(|read| !read.is_empty()) else { break };

@@ -58,7 +58,8 @@ pub(super) async fn start(cluster: &mut DevCluster) -> Result<(), StepError> {
 /// Creates a key that the workload may use, and returns its resource name.
 async fn prepare_key(cluster: &DevCluster, workload: &str, key_id: &str) -> Result<String, StepError> {
     let key = ensure_key(cluster, key_id).await?;
-    let (principal, role) = (spiffe_id(workload), "key-user".to_owned());
+    let principal = spiffe_id(workload);
+    let role = "key-user".to_owned();
     let binding = Some(Binding { principal, role, scope: key.clone(), ..Binding::default() });
     let request = GrantRoleRequest { binding, ..Default::default() };
     allow_existing(cluster.client()?.operators().grant_role(request).await)?;

@@ -75,7 +75,8 @@ pub(super) struct Report(pub(super) Vec<Item>);
 
 impl Item {
     pub(super) fn new(kind: &'static str, path: &str, action: Action, detail: impl Into<String>) -> Self {
-        let (path, detail) = (path.to_owned(), detail.into());
+        let path = path.to_owned();
+        let detail = detail.into();
         Self { path, kind, action, target: String::new(), detail, warnings: Vec::new(), advice: Vec::new(), exit: None }
     }
 
@@ -105,7 +106,8 @@ impl Item {
 
     /// Replaces the planned action with a failure.
     pub(super) fn fail(&mut self, failure: &Failure) {
-        (self.action, self.exit) = (Action::Fail, Some(failure.exit()));
+        self.action = Action::Fail;
+        self.exit = Some(failure.exit());
         self.detail = failure.message().to_owned();
         self.warnings.clear();
         self.advice.clear();
@@ -152,7 +154,8 @@ pub(super) fn next_steps<'a>(items: impl IntoIterator<Item = &'a Item>, is_wante
             entries.entry(advice).or_default().push(&item.path);
         }
     }
-    let (mut lines, mut heading) = (Vec::new(), None);
+    let mut lines = Vec::new();
+    let mut heading = None;
     for (number, (Advice { urgency, text }, mut paths)) in (1_usize..).zip(entries) {
         if heading.replace(urgency) != Some(urgency) {
             lines.push(format!("\n{}", urgency.heading()));

@@ -39,7 +39,8 @@ fn unknown_word(root: &Command, line: &str) -> Option<String> {
         return None;
     }
     let mut starts = (1..words.len()).filter(|at| {
-        let (before, is_user) = (words[at - 1], words.get(at + 1) == Some(&"chancery"));
+        let before = words[at - 1];
+        let is_user = words.get(at + 1) == Some(&"chancery");
         words[*at] == "chancery" && !is_user && (BEFORE_PROGRAM.contains(&before) || is_assignment(before))
     });
     starts.find_map(|at| check(root, &words[at + 1..])).map(str::to_owned)
@@ -84,7 +85,8 @@ fn built() -> Command {
 
 #[test]
 fn documented_commands_exist() {
-    let (root, repository) = (built(), Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+    let root = built();
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut problems = Vec::new();
     for path in ["README.md", "docs"].into_iter().flat_map(|name| pages(repository.join(name))) {
         for line in code(&std::fs::read_to_string(&path).expect("reads")) {

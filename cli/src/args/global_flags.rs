@@ -303,7 +303,8 @@ fn explicit_flags<'a>(mut command: &'a clap::Command, mut matches: &ArgMatches) 
         && let Some(subcommand) = command.find_subcommand(name)
     {
         path.push(name);
-        (command, matches) = (subcommand, inner);
+        command = subcommand;
+        matches = inner;
     }
     let explicit: Vec<_> =
         matches.ids().filter(|id| matches.value_source(id.as_str()) == Some(ValueSource::CommandLine)).collect();

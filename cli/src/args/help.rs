@@ -30,7 +30,8 @@ pub(super) fn command() -> Command {
         true => arg.hide_short_help(true),
         false => arg,
     }));
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let mut lines = vec!["{about}\n\n{usage-heading} {usage}".to_owned()];
     for (heading, names) in HEADINGS {
         lines.push(format!("\n{header}{heading}:{header:#}"));
@@ -147,7 +148,8 @@ mod tests {
     #[test]
     fn only_long_help_lists_global_options() {
         for command in ["", "auth ", "encrypt ", "auth operator key create "] {
-            let (short, long) = (output(&format!("{command}-h")), output(&format!("{command}--help")));
+            let short = output(&format!("{command}-h"));
+            let long = output(&format!("{command}--help"));
             assert!(!short.contains("--token-file") && short.contains("Use --help to see"), "{short}");
             assert!(long.contains("--token-file") && !long.contains("Use --help to see"), "{long}");
         }

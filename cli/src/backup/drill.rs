@@ -41,7 +41,8 @@ pub(super) async fn run(args: DrillArgs, context: &Context) -> Result<(), Failur
     };
     let DrillReport { verified, replay, versions, subjects, issuer_keys } =
         run_blocking(move || drill(&options).map_err(backup_failure)).await?;
-    let (cluster_id, view) = (&verified.inspected.manifest.cluster_id, ReplayView::new(&replay));
+    let cluster_id = &verified.inspected.manifest.cluster_id;
+    let view = ReplayView::new(&replay);
     let mut lines = vec![format!(
         "restored cluster {cluster_id} in memory: unwrapped {} of {}, {} and {}",
         counted(versions, "version"),

@@ -29,7 +29,8 @@ pub(crate) struct DecryptionArgs {
 
 /// Runs `backup keygen`.
 pub(super) fn keygen(out: &Path, context: &Context) -> Result<(), Failure> {
-    let (recipient, file) = (write_key(out)?, out.display().to_string());
+    let recipient = write_key(out)?;
+    let file = out.display().to_string();
     let text = format!("{recipient}\nbackup key → {file} (0600): store it outside the cluster");
     context.print_as(&json!({ "recipient": recipient, "key_file": file }), &text)
 }
@@ -43,7 +44,8 @@ pub(super) async fn create(out: &Path, context: &Context) -> Result<(), Failure>
     let client = context.client().await?;
     let pinned = SignerArgs::default().pinned_keys(context)?;
     let mut stream = client.backups().create(CreateBackupRequest {}).await?;
-    let (progress, mut bytes) = (Progress::new(None), 0_u64);
+    let progress = Progress::new(None);
+    let mut bytes = 0_u64;
     while let Some(message) = stream.next().await? {
         file.write_all(&message.chunk).map_err(failed)?;
         bytes = bytes.saturating_add(message.chunk.len() as u64);

@@ -127,8 +127,10 @@ fn print_outcome(
     context: &Context,
 ) -> Result<(), Failure> {
     let RestoreOutcome { verified, node, replay, .. } = restored;
-    let (manifest, generation) = (&verified.inspected.manifest, restored.generation.get());
-    let (created, data_dir) = (Time(manifest.created_time_ms), config.data_dir.display().to_string());
+    let manifest = &verified.inspected.manifest;
+    let generation = restored.generation.get();
+    let created = Time(manifest.created_time_ms);
+    let data_dir = config.data_dir.display().to_string();
     let review = ReviewView::new(restored.quarantined, &restored.review, replay);
     let log = ReplayView::new(replay);
     let mut lines = vec![format!(

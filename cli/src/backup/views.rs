@@ -16,7 +16,8 @@ use super::files::format_age;
 
 /// Prints the result of `backup create`.
 pub(super) fn print_created(path: &Path, backup: &InspectedBackup, context: &Context) -> Result<(), Failure> {
-    let (file, Manifest { index, node, namespaces, keys, recipients, .. }) = (path.display(), &backup.manifest);
+    let file = path.display();
+    let Manifest { index, node, namespaces, keys, recipients, .. } = &backup.manifest;
     let text = format!(
         "{file}: {} at log index {index}, from {}: {} in {}, encrypted to {}",
         format_size(backup.bytes),
@@ -36,7 +37,8 @@ pub(super) fn print_verified(
     context: &Context,
 ) -> Result<(), Failure> {
     let Manifest { cluster_id, trust_domain, generation, index, keys, audit_leaves, .. } = &backup.manifest;
-    let (created, node) = (Time(backup.manifest.created_time_ms), NodeName(backup.manifest.node));
+    let created = Time(backup.manifest.created_time_ms);
+    let node = NodeName(backup.manifest.node);
     let signer = if is_pinned { "the pinned cluster key" } else { "its own cluster key, which was not checked" };
     let verdict = match content {
         Some(content) => format!(

@@ -216,7 +216,8 @@ const NODE_COLUMNS: Columns<NodeStatus> = &[
 fn status_text(status: &ClusterStatus) -> String {
     let table = Table::of(NODE_COLUMNS, &status.nodes).text();
     let voters = || status.nodes.iter().filter(|node| node.voting);
-    let (total, up) = (voters().count(), voters().filter(|node| node.reachable && !node.sealed).count());
+    let total = voters().count();
+    let up = voters().filter(|node| node.reachable && !node.sealed).count();
     let needed = total / 2 + 1;
     if up < needed {
         return format!("{table}\nno quorum: {up} of {total} voters up, {needed} needed");

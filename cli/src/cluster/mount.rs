@@ -83,7 +83,8 @@ impl PathArgs {
 impl SettingsArgs {
     fn into_mount(self, path: String) -> Mount {
         let ttl = |ttl: Option<Millis>| ttl.filter(|ttl| *ttl != Millis::ZERO).map(to_wire_duration);
-        let (default_ttl, max_ttl) = (ttl(self.default_ttl), ttl(self.max_ttl));
+        let default_ttl = ttl(self.default_ttl);
+        let max_ttl = ttl(self.max_ttl);
         Mount { path, description: self.description.unwrap_or_default(), default_ttl, max_ttl, ..Mount::default() }
     }
 }

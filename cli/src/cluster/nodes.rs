@@ -42,7 +42,8 @@ pub(crate) async fn transfer_leader(node: Option<NodeId>, context: &Context) -> 
 pub(crate) async fn drain(node: NodeId, undo: bool, context: &Context) -> Result<(), Failure> {
     let request = DrainNodeRequest { node: node.0, undo, validate_only: context.dry_run() };
     let response = context.client().await?.cluster().drain_node(request).await?;
-    let (node, leader) = (NodeName(node.0), NodeName(response.leader));
+    let node = NodeName(node.0);
+    let leader = NodeName(response.leader);
     let text = if undo {
         format!("{node} is no longer draining")
     } else {

@@ -114,7 +114,8 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
     };
     let RecoverOutcome { node, generation, quarantined, review, replay } =
         run_blocking(move || server::quorum_recovery::recover(options).map_err(backup_failure)).await?;
-    let (mut log, review) = (ReplayView::new(&replay), ReviewView::new(quarantined, &review, &replay));
+    let mut log = ReplayView::new(&replay);
+    let review = ReviewView::new(quarantined, &review, &replay);
     // That flag is the operator's claim, which proves nothing.
     log.complete &= !args.no_quarantine;
     context.print(&RecoveredView { generation: generation.get(), node: NodeName(node.0), log, review })

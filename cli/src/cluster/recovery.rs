@@ -96,7 +96,8 @@ struct RecoveryView {
 
 /// Runs a `cluster recovery` subcommand.
 pub(crate) async fn run(command: RecoveryCommand, context: &Context) -> Result<(), Failure> {
-    let (validate_only, request_id) = (context.dry_run(), String::new());
+    let validate_only = context.dry_run();
+    let request_id = String::new();
     match command {
         RecoveryCommand::Status => {
             let response = context.client().await?.recovery().get(GetRecoveryRequest {}).await?;

@@ -37,7 +37,8 @@ pub(crate) enum LeaseCommand {
 
 /// Returns one line for each non-default setting or condition that needs attention.
 pub(super) fn warnings(status: &ClusterStatus) -> Vec<String> {
-    let (lease, previous) = (status.lease_duration.as_ref(), status.previous_lease_duration.as_ref());
+    let lease = status.lease_duration.as_ref();
+    let previous = status.previous_lease_duration.as_ref();
     let mut lines = Vec::new();
     if lease.is_some_and(|lease| previous.is_some() || from_wire_duration(lease) != NODE_LEASE_DEFAULT) {
         lines.push(lease_text(lease, previous));
@@ -113,7 +114,8 @@ pub(crate) async fn lease(command: LeaseCommand, context: &Context) -> Result<()
             (response.lease_duration, response.previous_lease_duration)
         }
     };
-    let (lease, previous) = (lease.as_ref(), previous.as_ref());
+    let lease = lease.as_ref();
+    let previous = previous.as_ref();
     let view = json!({ "lease_duration": json_duration(lease), "previous_lease_duration": json_duration(previous) });
     context.print_as(&view, &lease_text(lease, previous))
 }

@@ -49,7 +49,8 @@ pub(super) fn check_limits(pid: Option<i32>, report: &mut Report) {
         let line = limits.lines().find_map(|line| line.strip_prefix("Max ")?.strip_prefix(name));
         // An unlimited resource has no number.
         let Some(limit) = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()) else { continue };
-        let (detail, fix) = (format!("the limit on {name} is {limit}"), format!("set {setting}={recommended} or more"));
+        let detail = format!("the limit on {name} is {limit}");
+        let fix = format!("set {setting}={recommended} or more");
         if limit < minimum {
             report.fail("limits", detail, &fix);
         } else if limit < recommended {
@@ -109,7 +110,8 @@ pub(super) fn check_disk(config: &Config, report: &mut Report) {
     let Some(disk) = dir.ancestors().chain([Path::new(".")]).find_map(|dir| rustix::fs::statvfs(dir).ok()) else {
         return report.skip("disk", "cannot read the file system's size");
     };
-    let (free, size) = (disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize));
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let size = disk.f_blocks.saturating_mul(disk.f_frsize);
     let detail = format!("{} of {} free for {}", format_size(free), format_size(size), dir.display());
     let fix = "enlarge the file system, free some space, or lower `audit.max_size`";
     if disk.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY) {
@@ -190,8 +192,10 @@ mod tests {
 
     #[tokio::test]
     async fn stopped_node_reports_a_used_port_and_exposed_files() {
-        let (dir, used) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
-        let (passphrase, address) = (dir.path().join("passphrase"), used.local_addr().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let used = TcpListener::bind("127.0.0.1:0").unwrap();
+        let passphrase = dir.path().join("passphrase");
+        let address = used.local_addr().unwrap();
         fs::write(&passphrase, "secret").unwrap();
         let settings = format!(
             "data_dir = {:?}\napi.listen = '{address}'\npeer.listen = '127.0.0.1:0'\nhealth.listen = '127.0.0.1:0'\n\

@@ -74,7 +74,8 @@ pub(super) fn check_hsm(metrics: Option<&Metrics>, report: &mut Report) {
 pub(super) fn check_clock(metrics: Option<&Metrics>, now: Time, report: &mut Report) {
     let Some(metrics) = unsealed(metrics) else { return report.skip("clock", NEEDS_UNSEALED_NODE) };
     let skew = Millis((metrics.value("clock_skew_seconds").unwrap_or_default().abs() * 1_000.0) as u64);
-    let (detail, time) = (format!("{skew} from cluster time"), metrics.value("time_seconds"));
+    let detail = format!("{skew} from cluster time");
+    let time = metrics.value("time_seconds");
     let fix = "if cluster time is wrong, correct the nodes' clocks and run `chancery cluster reset-time`; otherwise";
     match time.map_or(now, |seconds| from_unix_seconds(seconds as u64)) {
         time if skew.max(time.since(now)).max(now.since(time)) > limits::CLOCK_SKEW_MAX => {
@@ -146,7 +147,8 @@ pub(super) fn check_sites(metrics: Option<&Metrics>, report: &mut Report) {
 pub(super) fn check_expiry(metrics: Option<&Metrics>, now: Time, report: &mut Report) {
     let Some(metrics) = unsealed(metrics) else { return report.skip("expiry", NEEDS_UNSEALED_NODE) };
     for (kind, name, seconds) in metrics.expiries() {
-        let (at, subject) = (from_unix_seconds(seconds), format!("{kind} {name}"));
+        let at = from_unix_seconds(seconds);
+        let subject = format!("{kind} {name}");
         let (result, detail) = if at <= now {
             (CheckResult::Fail, format!("{} expired {} ago", subject.trim_end(), now.since(at)))
         } else if at.since(now) < warning_period(kind) {
@@ -196,7 +198,8 @@ mod tests {
         let config = Config::resolve(toml::from_str::<Settings>(settings).unwrap()).unwrap();
         let text = metrics.lines().map(|line| format!("chancery_{}\n", line.trim())).collect();
         let metrics = Metrics { text, readiness: "the node is sealed".to_owned() };
-        let (mut report, now) = (Report::default(), from_unix_seconds(1_000_000));
+        let mut report = Report::default();
+        let now = from_unix_seconds(1_000_000);
         check_node(&metrics, true, &mut report);
         check_clock(Some(&metrics), now, &mut report);
         check_backups(&config, Some(&metrics), now, &mut report);
@@ -334,7 +337,8 @@ mod tests {
             ("members.json", r#"{"checksum": "00"}"#, CheckResult::Fail, "not running, and damaged"),
             ("halted.json", "{}", CheckResult::Fail, "halted"),
         ] {
-            let (dir, mut report) = (tempfile::tempdir().unwrap(), Report::default());
+            let dir = tempfile::tempdir().unwrap();
+            let mut report = Report::default();
             std::fs::write(dir.path().join(file), content).unwrap();
             check_stopped_node(dir.path(), &mut report);
             assert_eq!((report.rows[0].result, report.rows[0].detail.as_str()), (result, detail));

@@ -39,7 +39,8 @@ pub(super) async fn run(token_file: &Path, admin_socket: &Path, context: &Contex
         }
         sleep(POLL_INTERVAL).await;
     };
-    let (node, socket) = (NodeName(status.node), admin_socket.display());
+    let node = NodeName(status.node);
+    let socket = admin_socket.display();
     let next = format!("; unless it has a passphrase file, run `chancery seal unseal --socket {socket}`");
     let text = format!("joined the cluster as {node}{}", if status.sealed { next.as_str() } else { "" });
     context.print_as(&json!({ "node": node, "sealed": status.sealed }), &text)

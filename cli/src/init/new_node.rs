@@ -64,8 +64,11 @@ impl Show for NewNodeView {
     fn text(&self) -> String {
         let InitView { cluster_id, cluster_key_hash, operator, expires, credentials_dir, .. } = &self.cluster;
         let Paths { config_file, data_dir, backup_key_file, backup_dir } = &self.paths;
-        let (config, data, key) = (config_file.display(), data_dir.display(), backup_key_file.display());
-        let (credentials, backups) = (credentials_dir.clone().unwrap_or_default(), backup_dir.display());
+        let config = config_file.display();
+        let data = data_dir.display();
+        let key = backup_key_file.display();
+        let credentials = credentials_dir.clone().unwrap_or_default();
+        let backups = backup_dir.display();
         let credentials = credentials.display();
         format!(
             "initialized cluster {cluster_id} in {data}
@@ -202,7 +205,8 @@ fn parse_hostname(text: &str) -> Result<Option<String>, String> {
 /// empty another directory. `home` and its parents are trusted, and so is the user's own group.
 fn check_not_shared(dir: &Path, home: &Path) -> Result<(), Failure> {
     let unusable = |error| Failure::from_file_error("use", dir, &error);
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     let resolved = dir.canonicalize().map_err(unusable)?;
     for path in dir.ancestors().chain(resolved.ancestors()).filter(|path| !home.starts_with(path)) {
         let metadata = path.symlink_metadata().map_err(unusable)?;
@@ -310,7 +314,8 @@ impl Paths {
 
     fn settings(&self, hostname: Option<&str>, port: u16, recipient: &str) -> String {
         let quote = |path: &Path| toml::Value::from(path.display().to_string());
-        let (data, backups) = (quote(&self.data_dir), quote(&self.backup_dir));
+        let data = quote(&self.data_dir);
+        let backups = quote(&self.backup_dir);
         let interface = if hostname.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
         let [api, peer, health, console] = listen_addresses(port, interface);
         let advertise = hostname.map_or_else(String::new, |host| {

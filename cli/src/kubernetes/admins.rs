@@ -80,7 +80,8 @@ pub(super) async fn enroll(
     // Enrolling a name again replaces its key, which could lock out the first admin.
     let operators = fetch_all(ListOperatorsRequest::default(), &client.operators()).await?;
     for Admin { name, spki } in &admins {
-        let (principal, key) = (format!("operators/{name}"), SpkiHash(crypto::hash::sha256(spki)).to_hex());
+        let principal = format!("operators/{name}");
+        let key = SpkiHash(crypto::hash::sha256(spki)).to_hex();
         if operators.iter().any(|operator| operator.name == principal && operator.spki_sha256 != key) {
             let message = format!("`{principal}` is already enrolled with another key");
             return Err(Failure::new(Exit::Conflict, message).hint("give the admin another name"));

@@ -121,7 +121,8 @@ pub(super) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
         }
     };
     let pod = first.name.clone();
-    let (tunnel, key) = (kubectl.forward(&pod).await?, config.cluster_key_hash);
+    let tunnel = kubectl.forward(&pod).await?;
+    let key = config.cluster_key_hash;
     let client = context.connect(Config { endpoints: vec![tunnel.address.clone()], ..config }).await?;
     let status = client.cluster().status(GetStatusRequest {}).await?;
     if new_cluster.trust_domain.as_ref().is_some_and(|name| name.to_string() != status.trust_domain) {
@@ -153,7 +154,8 @@ pub(super) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
 /// Waits until every pod reports whether it has a node. A pod that does not respond may hold the only copy of a
 /// cluster, so nothing is decided without it.
 async fn wait_for_pods(kubectl: &Kubectl, wait: Millis) -> Result<Vec<Pod>, Failure> {
-    let (deadline, mut pods) = (Instant::now() + wait.to_std(), Vec::new());
+    let deadline = Instant::now() + wait.to_std();
+    let mut pods = Vec::new();
     for name in kubectl.pods().await? {
         let mut is_reported = false;
         let node = loop {

@@ -66,7 +66,8 @@ pub(super) async fn run_csi_driver(args: CsiDriverArgs) -> Result<(), Failure> {
 pub(super) async fn run_kms_plugin(args: KmsPluginArgs, context: &Context) -> Result<(), Failure> {
     private_memory::protect()?;
     let KmsPluginArgs { key, listen, common } = args;
-    let (key, client) = (context.key_or_alias_name(&key)?, context.client_config().await?);
+    let key = context.key_or_alias_name(&key)?;
+    let client = context.client_config().await?;
     let config = kms::Config { client, key, socket: listen, health_listen: common.health_listen };
     run_until_stopped(common, Box::pin(kms::run(config))).await
 }

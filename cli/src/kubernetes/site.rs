@@ -57,7 +57,8 @@ async fn fetch_node(name: &str) -> Result<Value, Failure> {
         |reason: &dyn Display| Failure::new(Exit::Failed, format!("cannot read Kubernetes node `{name}`: {reason}"));
     let kubernetes = KubernetesSettings::default().resolve().map_err(|error| failed(&error))?;
     let api_server = kubernetes.api_server.ok_or_else(|| failed(&"this command must run in a pod"))?;
-    let (url, token) = (format!("{api_server}/api/v1/nodes/{name}"), Zeroizing::new(read(&kubernetes.token_file)?));
+    let url = format!("{api_server}/api/v1/nodes/{name}");
+    let token = Zeroizing::new(read(&kubernetes.token_file)?);
     let tls = https::tls_from_file(&kubernetes.ca_file).map_err(|error| failed(&error))?;
     let request = GetRequest { url: &url, tls, bearer_token: Some(token.trim()), max_bytes: NODE_BYTES_MAX };
     let response = https::get_direct(request).await.map_err(|error| failed(&error))?;

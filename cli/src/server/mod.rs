@@ -99,8 +99,11 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
         }
         Ok(reloaded.log_level)
     })?;
-    let (signal, drain, stop) = (stop_signal(false)?, CancellationToken::new(), CancellationToken::new());
-    let (drain_on_signal, stop_on_signal) = (drain.clone(), stop.clone());
+    let signal = stop_signal(false)?;
+    let drain = CancellationToken::new();
+    let stop = CancellationToken::new();
+    let drain_on_signal = drain.clone();
+    let stop_on_signal = stop.clone();
     let was_prompted = passphrase.is_some();
     tokio::spawn(async move {
         let second_signal = async {

@@ -235,8 +235,11 @@ mod tests {
         ] {
             let key: [u8; KEY_BYTES] = bytes(key).try_into().expect("256 bits");
             let nonce: [u8; NONCE_BYTES] = bytes(nonce).try_into().expect("96 bits");
-            let (key, aad, sealed) = (Key::new(&key), bytes(aad), [bytes(ciphertext), bytes(tag)].concat());
-            let (mut opened, mut resealed) = (Vec::new(), Vec::new());
+            let key = Key::new(&key);
+            let aad = bytes(aad);
+            let sealed = [bytes(ciphertext), bytes(tag)].concat();
+            let mut opened = Vec::new();
+            let mut resealed = Vec::new();
             let result = key.open_into(nonce, &aad, &sealed, &mut opened);
             let Some(plaintext) = plaintext else {
                 assert_eq!(result, Err(VerificationError));

@@ -100,8 +100,10 @@ mod tests {
     /// The CBC rows are from NIST SP 800-38A F.2.1 and F.2.3, and the GCM row is test case 2 of its specification.
     #[test]
     fn modes_match_the_published_vectors() {
-        let (iv, block) = ("000102030405060708090a0b0c0d0e0f", "6bc1bee22e409f96e93d7e117393172a");
-        let (zeros, sealed) = ("00".repeat(16), "0388dace60b6a392f328c2b971b2fe78ab6e47d42cec13bdf53a67b21257bddf");
+        let iv = "000102030405060708090a0b0c0d0e0f";
+        let block = "6bc1bee22e409f96e93d7e117393172a";
+        let zeros = "00".repeat(16);
+        let sealed = "0388dace60b6a392f328c2b971b2fe78ab6e47d42cec13bdf53a67b21257bddf";
         let key_192 = "8e73b0f7da0e6452c810f32b809079e562f8ead2522c6b7b";
         for (mode, row) in [
             (Mode::Cbc, ["2b7e151628aed2a6abf7158809cf4f3c", iv, block, "7649abac8119b246cee98e9b12e9197d"]),

@@ -22,7 +22,8 @@ const PKCS8_PREFIX: &[u8] = b"\x30\x54\x02\x01\x00\x30\x0b\x06\x09\x60\x86\x48\x
 /// Returns the first `N` bytes of SHAKE256 (FIPS 202).
 pub(super) fn shake256<const N: usize>(input: &[u8]) -> Result<Secret<N>, VerificationError> {
     aws_lc_rs::init();
-    let (mut output, mut len) = (Secret::<N>::zeroed(), c_uint::try_from(N).map_err(|_| VerificationError)?);
+    let mut output = Secret::<N>::zeroed();
+    let mut len = c_uint::try_from(N).map_err(|_| VerificationError)?;
     let out = output.expose_mut().as_mut_ptr();
     // SAFETY: `input` is readable for its length. For an XOF, `EVP_Digest` writes `len` bytes, and `out` has as many.
     let status = unsafe {
@@ -34,7 +35,8 @@ pub(super) fn shake256<const N: usize>(input: &[u8]) -> Result<Secret<N>, Verifi
 /// Returns SHA3-256 (FIPS 202). aws-lc-rs has it, but does not zeroize the digest.
 pub(super) fn sha3_256(input: &[u8]) -> Result<Secret<32>, VerificationError> {
     aws_lc_rs::init();
-    let (mut output, mut len) = (Secret::<32>::zeroed(), 0);
+    let mut output = Secret::<32>::zeroed();
+    let mut len = 0;
     let out = output.expose_mut().as_mut_ptr();
     // SAFETY: `input` is readable for its length, and `out` has room for the 32 bytes of the digest.
     let status = unsafe {
@@ -52,7 +54,8 @@ pub(super) fn ml_kem_768_key_pair(
     aws_lc_rs::init();
     let pkcs8 = Zeroizing::new([PKCS8_PREFIX, seed].concat());
     let mut reader = sys::CBS { data: pkcs8.as_ptr(), len: pkcs8.len() };
-    let (mut private, mut public) = (Secret::<ML_KEM_PRIVATE_BYTES>::zeroed(), [0; ML_KEM_PUBLIC_BYTES]);
+    let mut private = Secret::<ML_KEM_PRIVATE_BYTES>::zeroed();
+    let mut public = [0; ML_KEM_PUBLIC_BYTES];
     let mut lengths = (ML_KEM_PRIVATE_BYTES, ML_KEM_PUBLIC_BYTES);
     // SAFETY: `reader` points into `pkcs8`, which outlives the call. The key keeps no pointer to it.
     let key = unsafe { sys::EVP_parse_private_key(&raw mut reader) };
@@ -77,7 +80,8 @@ pub(super) fn ecdsa_sign(nid: c_int, scalar: &[u8], digest: &[u8]) -> Result<Vec
     // SAFETY: `scalar` is readable for its length. Each function returns a new object, or null.
     let (key, number) =
         unsafe { (sys::EC_KEY_new_by_curve_name(nid), sys::BN_bin2bn(scalar.as_ptr(), scalar.len(), ptr::null_mut())) };
-    let (mut signature, mut len) = (Vec::new(), 0);
+    let mut signature = Vec::new();
+    let mut len = 0;
     // SAFETY: both objects are valid if they are not null, and the key copies the number. `digest` is readable for its
     // length. `ECDSA_sign` writes at most `ECDSA_size` bytes, and `signature` has as many.
     let is_signed = unsafe {

@@ -171,7 +171,8 @@ mod tests {
             (10, "39383736353433323130", "0123456789", "1001623463"),
             (36, "3737373770717273373737", "0123456789abcdefghi", "xs8a0azh2avyalyzuwd"),
         ] {
-            let (cipher, tweak) = (cipher(radix), hex::decode(tweak).expect("hex"));
+            let cipher = cipher(radix);
+            let tweak = hex::decode(tweak).expect("hex");
             assert_eq!(cipher.apply(Direction::Encrypt, &tweak, numerals(plaintext)), Ok(numerals(ciphertext)));
             assert_eq!(cipher.apply(Direction::Decrypt, &tweak, numerals(ciphertext)), Ok(numerals(plaintext)));
         }

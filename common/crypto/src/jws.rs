@@ -157,7 +157,8 @@ pub fn sign_es256(signer: &P256Signer, message: &[u8]) -> [u8; 64] {
 #[must_use]
 pub fn ecdsa_der_to_raw(der: &[u8], field_bytes: usize) -> Option<Vec<u8>> {
     let header_bytes = if der.get(1) == Some(&LONG_LENGTH) { 3 } else { 2 };
-    let (mut signature, mut rest) = (Vec::with_capacity(2 * field_bytes), der.get(header_bytes..)?);
+    let mut signature = Vec::with_capacity(2 * field_bytes);
+    let mut rest = der.get(header_bytes..)?;
     for _ in 0..2 {
         let (&[_integer, length], after) = rest.split_first_chunk::<2>()?;
         let (number, after) = after.split_at_checked(usize::from(length))?;

@@ -40,7 +40,8 @@ pub fn hkdf_sha256(ikm: &[u8], info: &[u8]) -> SecretBytes {
 #[must_use]
 #[expect(clippy::expect_used, reason = "the key has the length of a digest, and HKDF has no other way to fail")]
 pub fn derive_sha256(salt: &[u8], ikm: &[u8], info: &[u8]) -> Secret<32> {
-    let (prk, mut key) = (Salt::new(HKDF_SHA256, salt).extract(ikm), Secret::zeroed());
+    let prk = Salt::new(HKDF_SHA256, salt).extract(ikm);
+    let mut key = Secret::zeroed();
     prk.expand(&[info], HKDF_SHA256).and_then(|okm| okm.fill(key.expose_mut())).expect("the key fits a digest");
     key
 }
@@ -89,7 +90,8 @@ mod tests {
     /// RFC 5869 appendix A.1.
     #[test]
     fn derive_sha256_matches_rfc_vector() {
-        let (salt, info): (Vec<u8>, Vec<u8>) = ((0..=0x0c).collect(), (0xf0..=0xf9).collect());
+        let salt: Vec<u8> = (0..=0x0c).collect();
+        let info: Vec<u8> = (0xf0..=0xf9).collect();
         let expected = "3cb25f25faacd57a90434f64d0362f2a2d2d0a90cf1a5a4c5db02d56ecc4c5bf";
         assert_eq!(hex::encode(derive_sha256(&salt, &[0x0b; 22], &info).expose()), expected);
     }

@@ -104,8 +104,8 @@ mod tests {
 
     #[test]
     fn unwrap_requires_recipient_key_and_intact_data() {
-        let (recipient, other) =
-            (KeyType::Rsa2048.generate().expect("generates"), KeyType::Rsa2048.generate().expect("generates"));
+        let recipient = KeyType::Rsa2048.generate().expect("generates");
+        let other = KeyType::Rsa2048.generate().expect("generates");
         for secret in [&[7][..], &[8; 8], &[9; 32], &[10; 2_375]] {
             let wrapped = wrap_to(&recipient.public, secret).expect("wraps");
             assert_eq!(wrapped.len(), 256 + 8 + secret.len().next_multiple_of(8));

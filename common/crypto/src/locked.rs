@@ -213,7 +213,8 @@ const fn slot_mask(slots: usize) -> u128 {
 /// Returns the index of the first run of `slots` consecutive zero bits in `used`.
 fn first_free_run(used: u128, slots: usize) -> Option<u32> {
     // Invariant: a bit of `starts` is set if a run of `width` free slots starts there.
-    let (mut starts, mut width) = (!used, 1);
+    let mut starts = !used;
+    let mut width = 1;
     while width < slots && starts != 0 {
         let step = width.min(slots - width);
         starts &= starts >> step;

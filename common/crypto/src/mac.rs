@@ -150,7 +150,9 @@ mod tests {
                  38242df7e06e677de245afa97780",
             ),
         ] {
-            let (key, message, tag) = (bytes(key), bytes(message), bytes(tag));
+            let key = bytes(key);
+            let message = bytes(message);
+            let tag = bytes(tag);
             assert_eq!(hash.tag(&key, &[&message]), tag, "{hash:?}");
             assert_eq!(hash.verify(&key, &[&message], &tag), Ok(()), "{hash:?}");
         }

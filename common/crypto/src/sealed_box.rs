@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn open_requires_recipient_key_and_matching_aad() {
-        let (private, other) = (entropy::secret::<32>(), entropy::secret::<32>());
+        let private = entropy::secret::<32>();
+        let other = entropy::secret::<32>();
         let public = public_key(&private).expect("valid key");
         let sealed = seal(&public, b"aad", b"secret").expect("seals");
         assert_eq!(open(&private, b"aad", &sealed).expect("opens").expose(), b"secret");

@@ -139,7 +139,8 @@ mod tests {
     #[test]
     fn modified_spki_is_rejected() {
         let signer = P256Signer::generate();
-        let (spki, signature) = (signer.spki_der(), signer.sign(b"m"));
+        let spki = signer.spki_der();
+        let signature = signer.sign(b"m");
         for at in 0..spki.len() {
             let mut bad = spki.clone();
             bad[at] ^= 1;

@@ -43,7 +43,9 @@ mod tests {
     #[track_caller]
     fn check(key: &str, associated_data: &[&str], plaintext: &str, ciphertext: &str) {
         let bytes = |text: &str| hex::decode(text).expect("hex");
-        let (key, plaintext, ciphertext) = (bytes(key), bytes(plaintext), bytes(ciphertext));
+        let key = bytes(key);
+        let plaintext = bytes(plaintext);
+        let ciphertext = bytes(ciphertext);
         let elements: Vec<_> = associated_data.iter().copied().map(bytes).collect();
         let elements: Vec<_> = elements.iter().map(Vec::as_slice).collect();
         assert_eq!(encrypt(&key, &elements, &plaintext).as_ref(), Ok(&ciphertext));

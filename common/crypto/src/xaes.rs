@@ -48,7 +48,8 @@ impl Key {
     /// Returns the commitment to this key and the nonce. It does not depend on a message's associated data.
     pub fn commitment(&mut self, nonce: &[u8; NONCE_BYTES]) -> [u8; 32] {
         let (first, second) = split(nonce);
-        let (mut state, mut commitment) = (Zeroizing::new([0; 16]), [0; 32]);
+        let mut state = Zeroizing::new([0; 16]);
+        let mut commitment = [0; 32];
         self.encrypt_blocks(&block(b"XCMT", &first), &mut *state);
         self.finish_cmacs(&state, [1, 2].map(|counter| block(&second, &[0, 1, 0, counter])), &mut commitment);
         commitment
@@ -79,7 +80,8 @@ impl std::fmt::Debug for Key {
 }
 
 fn split(nonce: &[u8; NONCE_BYTES]) -> ([u8; 12], [u8; 12]) {
-    let (mut first, mut second) = ([0; 12], [0; 12]);
+    let mut first = [0; 12];
+    let mut second = [0; 12];
     first.copy_from_slice(&nonce[..12]);
     second.copy_from_slice(&nonce[12..]);
     (first, second)
@@ -131,7 +133,8 @@ mod tests {
             let mut key = Key::new(&[key; 32]);
             // The second round shows that a key keeps no state between messages.
             for _ in 0..2 {
-                let ((message_key, gcm_nonce), mut buffer) = (key.message_key(nonce), plaintext.as_bytes().to_vec());
+                let (message_key, gcm_nonce) = key.message_key(nonce);
+                let mut buffer = plaintext.as_bytes().to_vec();
                 message_key.seal(gcm_nonce, aad.as_bytes(), &mut buffer).expect("seals");
                 assert_eq!(hex::encode(buffer), sealed);
                 assert_eq!(hex::encode(key.commitment(nonce)), commitment);

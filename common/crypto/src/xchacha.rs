@@ -22,7 +22,8 @@ pub fn open(key: &[u8; KEY_BYTES], nonce: &[u8; NONCE_BYTES], aad: &[u8], sealed
 
 fn run(is_seal: bool, key: &[u8; KEY_BYTES], nonce: &[u8; NONCE_BYTES], aad: &[u8], input: &[u8]) -> Option<Vec<u8>> {
     aws_lc_rs::init();
-    let (mut output, mut len) = (vec![0; input.len().checked_add(TAG_BYTES)?], 0);
+    let mut output = vec![0; input.len().checked_add(TAG_BYTES)?];
+    let mut len = 0;
     // SAFETY: `key` is readable for its length. The context keeps no pointer to it.
     let context =
         unsafe { sys::EVP_AEAD_CTX_new(sys::EVP_aead_xchacha20_poly1305(), key.as_ptr(), KEY_BYTES, TAG_BYTES) };
@@ -30,7 +31,8 @@ fn run(is_seal: bool, key: &[u8; KEY_BYTES], nonce: &[u8; NONCE_BYTES], aad: &[u
         return None;
     }
     let function = if is_seal { sys::EVP_AEAD_CTX_seal } else { sys::EVP_AEAD_CTX_open };
-    let (out, max) = (output.as_mut_ptr(), output.len());
+    let out = output.as_mut_ptr();
+    let max = output.len();
     let input_len = input.len();
     let input = input.as_ptr();
     let aad_len = aad.len();
@@ -59,7 +61,8 @@ mod tests {
         let groups = TestSet::load(TestName::XChaCha20Poly1305).expect("loads").test_groups;
         for test in groups.iter().flat_map(|group| &group.tests) {
             let (Ok(key), Ok(nonce)) = (test.key[..].try_into(), test.nonce[..].try_into()) else { continue };
-            let (sealed, is_valid) = ([&test.ct[..], &test.tag[..]].concat(), test.result == TestResult::Valid);
+            let sealed = [&test.ct[..], &test.tag[..]].concat();
+            let is_valid = test.result == TestResult::Valid;
             assert_eq!(open(key, nonce, &test.aad, &sealed), is_valid.then(|| test.pt.to_vec()), "{}", test.tc_id);
             assert_eq!(seal(key, nonce, &test.aad, &test.pt) == Some(sealed), is_valid, "{}", test.tc_id);
             count += 1;

@@ -39,7 +39,8 @@ fn jws_ecdsa_key_must_be_on_its_curve() {
 #[test]
 fn pss_signature_verifies_only_with_its_salt_length() {
     let pair = KeyType::Rsa2048.generate().expect("generates");
-    let (hash, message) = (HashFunction::Sha256, SignatureInput::Message(b"message"));
+    let hash = HashFunction::Sha256;
+    let message = SignatureInput::Message(b"message");
     let sign = |salt: PssSalt| salt.sign(hash, pair.private.expose(), message);
     let salts = [PssSalt::Bytes(0), PssSalt::Bytes(1), PssSalt::Bytes(32), PssSalt::Longest];
     for salt in salts {
@@ -75,7 +76,8 @@ fn ml_dsa_raw_public_key_has_the_length_of_its_parameter_set() {
 #[test]
 fn age_key_needs_its_own_prefix_and_32_bytes() {
     let encode = |prefix: &str, bytes: usize| {
-        let (prefix, mut text) = (Hrp::parse(prefix).expect("valid prefix"), String::new());
+        let prefix = Hrp::parse(prefix).expect("valid prefix");
+        let mut text = String::new();
         bech32::encode_lower_to_fmt::<Bech32, _>(&mut text, prefix, &vec![9; bytes]).expect("encodes");
         text
     };

@@ -166,7 +166,8 @@ impl Table {
         self.evictions += 1;
         // A flood of connections must not flood the log.
         if self.evictions.is_power_of_two() {
-            let (capacity, evictions) = (self.capacity, self.evictions);
+            let capacity = self.capacity;
+            let evictions = self.evictions;
             tracing::warn!(listener, source = ?victim, capacity, evictions, "too many connections; closing the oldest");
         }
     }

@@ -72,7 +72,8 @@ impl<S> AuthorityRewriter<S> {
             }
             let Some(payload) = frame.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + length) else { break };
             let payload = rewrite_payload(payload, flags);
-            let (start, new_length) = (self.ready_len + FRAME_HEADER_BYTES, payload.len());
+            let start = self.ready_len + FRAME_HEADER_BYTES;
+            let new_length = payload.len();
             // HEADERS frames are not flow-controlled, so their length may change.
             let [.., a, b, c] = new_length.to_be_bytes();
             self.buffer.splice(start..start + length, payload);
@@ -96,7 +97,8 @@ fn rewrite_payload(payload: &[u8], flags: u8) -> Vec<u8> {
     // If the field block cannot be parsed or continues in another frame, pass the rest of it to the HTTP/2 library
     // unchanged.
     let _ = find_authorities(payload.get(..end).unwrap_or_default(), padded + priority, &mut values);
-    let (mut rewritten, mut copied) = (Vec::with_capacity(payload.len()), 0);
+    let mut rewritten = Vec::with_capacity(payload.len());
+    let mut copied = 0;
     for value in values {
         rewritten.extend_from_slice(payload.get(copied..value.start).unwrap_or_default());
         rewritten.extend_from_slice(PLACEHOLDER);
@@ -212,7 +214,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AuthorityRewriter<S> {
 /// Fuzzing entry point: returns the rewritten bytes of a connection whose input arrives in chunks of the given size.
 #[must_use]
 pub fn rewrite_connection(bytes: &[u8], chunk: usize) -> Vec<u8> {
-    let (mut connection, mut out) = (AuthorityRewriter::new(()), Vec::new());
+    let mut connection = AuthorityRewriter::new(());
+    let mut out = Vec::new();
     for chunk in bytes.chunks(chunk.max(1)) {
         connection.buffer.extend_from_slice(chunk);
         connection.rewrite_buffered();
@@ -258,7 +261,8 @@ mod tests {
         let other_field = [&[0x40, 1, b'%'], &literal(0, b"x%y")[1..]].concat();
         let with_literal_name = |value| [&literal(0x40, b":authority")[..], &literal(0, value)[1..]].concat();
         let block = |indexed, never_indexed, value| {
-            let (indexed, never_indexed) = (literal(0x41, indexed), literal(0x11, never_indexed));
+            let indexed = literal(0x41, indexed);
+            let never_indexed = literal(0x11, never_indexed);
             [&[0x83][..], &path, &indexed, &other_field, &never_indexed, &with_literal_name(value)].concat()
         };
         let huffman_name = [b"\x00\x88", AUTHORITY_HUFFMAN].concat();

@@ -59,7 +59,8 @@ impl<K: Ord> KeyedLimiter<K> {
 
     /// Takes `cost` from the bucket of `key`. What the bucket does not hold becomes debt.
     pub fn charge(&self, key: K, cost: Duration) {
-        let (mut buckets, now) = (self.buckets.write(), Instant::now());
+        let mut buckets = self.buckets.write();
+        let now = Instant::now();
         if buckets.full_at.len() > buckets.prune_at {
             buckets.full_at.retain(|_, at| *at > now);
             buckets.prune_at = buckets.full_at.len().saturating_mul(2);
@@ -87,7 +88,8 @@ impl SourceLimiter {
     pub fn new(per_second: u64) -> Self {
         let second = Duration::from_secs(1);
         let calls = u32::try_from(per_second).unwrap_or(u32::MAX).max(1);
-        let (total, sources) = (RateLimiter::new(per_second, per_second), KeyedLimiter::new(second));
+        let total = RateLimiter::new(per_second, per_second);
+        let sources = KeyedLimiter::new(second);
         Self { total, sources, cost: second * SOURCE_DIVISOR / calls }
     }
 

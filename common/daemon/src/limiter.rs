@@ -112,7 +112,8 @@ mod tests {
     #[tokio::test]
     async fn flood_evicts_only_own_unprotected_connections() {
         let mut listener = Listener::new(8, 100);
-        let (other_source, authenticated) = (listener.connect(1), listener.connect(2));
+        let other_source = listener.connect(1);
+        let authenticated = listener.connect(2);
         authenticated.protect();
         let flood: Vec<_> = (0..50).map(|_| listener.connect(2)).collect();
         assert!(!other_source.is_evicted() && !authenticated.is_evicted());

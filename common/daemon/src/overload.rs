@@ -57,7 +57,8 @@ mod tests {
             // Tasks from another thread enter the global queue.
             let runtime = tokio::runtime::Handle::current();
             std::thread::spawn(move || (0..tasks).for_each(|_| drop(runtime.spawn(async {})))).join().expect("spawns");
-            let (throttle, started) = (OverloadThrottle::default(), Instant::now());
+            let throttle = OverloadThrottle::default();
+            let started = Instant::now();
             assert!(throttle.wait_for_turn().await && throttle.wait_for_turn().await);
             assert_eq!(started.elapsed(), pause);
         }
@@ -65,7 +66,8 @@ mod tests {
 
     #[test]
     fn late_wake_ups_do_not_lower_the_rate() {
-        let (throttle, started) = (OverloadThrottle::default(), Instant::now());
+        let throttle = OverloadThrottle::default();
+        let started = Instant::now();
         let mut now = started;
         for _ in 0..1_000 {
             let turn = throttle.reserve_turn(now).expect("a single caller always gets a turn");
@@ -78,7 +80,8 @@ mod tests {
 
     #[test]
     fn queue_and_saved_turns_are_bounded() {
-        let (throttle, started) = (OverloadThrottle::default(), Instant::now());
+        let throttle = OverloadThrottle::default();
+        let started = Instant::now();
         let admitted_at = |now| (0..1_000).filter_map(|_| throttle.reserve_turn(now)).count();
         assert_eq!(admitted_at(started), 201);
         assert_eq!(admitted_at(started + Duration::from_secs(100)), 301);

@@ -27,7 +27,8 @@ impl RateLimiter {
     #[must_use]
     pub fn new(per_second: u64, burst: u64) -> Self {
         let clamp = |units| NonZeroU32::new(u32::try_from(units).unwrap_or(u32::MAX)).unwrap_or(NonZeroU32::MIN);
-        let (per_second, burst) = (clamp(per_second), clamp(burst));
+        let per_second = clamp(per_second);
+        let burst = clamp(burst);
         let bucket =
             governor::RateLimiter::direct_with_clock(Quota::per_second(per_second).allow_burst(burst), TokioClock);
         Self {

@@ -156,7 +156,8 @@ mod tests {
         let limiter = ConnectionLimiter::new("test", 1, 1, IDLE);
         let (_client, server) = duplex(8);
         let mut server = limiter.admit(Source::Uid(1), server).await;
-        let (writing, started) = (tokio::spawn(async move { server.write_all(&[0; 64]).await }), Instant::now());
+        let writing = tokio::spawn(async move { server.write_all(&[0; 64]).await });
+        let started = Instant::now();
         tokio::task::yield_now().await;
         limiter.admit(Source::Uid(2), ()).await;
         assert_eq!(

@@ -95,7 +95,8 @@ mod tests {
 
     #[tokio::test]
     async fn expected_return_succeeds_and_panic_fails() {
-        let (shutdown, scope) = (CancellationToken::new(), CancellationToken::new());
+        let shutdown = CancellationToken::new();
+        let scope = CancellationToken::new();
         let supervisor = Supervisor::new(shutdown.clone());
         supervisor.supervise_finite("finite", async {}).await;
         scope.cancel();

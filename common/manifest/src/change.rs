@@ -113,7 +113,8 @@ impl Edit {
 
     /// Returns the names of the fields that differ.
     pub(crate) fn changed_fields(&self) -> Vec<&str> {
-        let (old, new) = (self.old.as_ref().map(|old| &old.fields), self.new.as_ref());
+        let old = self.old.as_ref().map(|old| &old.fields);
+        let new = self.new.as_ref();
         let mut seen = BTreeSet::new();
         let names = new.into_iter().chain(old).flat_map(|fields| fields.keys()).map(String::as_str);
         let is_changed = |name: &&str| old.and_then(|old| old.get(*name)) != new.and_then(|new| new.get(*name));
@@ -123,7 +124,8 @@ impl Edit {
     pub(crate) fn to_change(&self, kind: &Kind, step: usize) -> Change {
         let field_diff = |name: &str| {
             let lines = |fields: Option<&Fields>| Some(yaml::lines(name, fields?.get(name)?, true));
-            let (old, new) = (lines(self.old.as_ref().map(|old| &old.fields)), lines(self.new.as_ref()));
+            let old = lines(self.old.as_ref().map(|old| &old.fields));
+            let new = lines(self.new.as_ref());
             diff(&old.unwrap_or_default(), &new.unwrap_or_default())
         };
         let rotates = |key: &Fields| key.contains_key("rotation_period") || key.contains_key("rotate_after");
@@ -150,8 +152,11 @@ impl Edit {
 /// finding that takes quadratic time.
 fn diff(old: &[String], new: &[String]) -> Vec<String> {
     let last_positions = |lines: &[String]| lines.iter().cloned().zip(0..).collect::<BTreeMap<String, usize>>();
-    let (in_old, in_new) = (last_positions(old), last_positions(new));
-    let (mut lines, mut left, mut right) = (Vec::new(), 0, 0);
+    let in_old = last_positions(old);
+    let in_new = last_positions(new);
+    let mut lines = Vec::new();
+    let mut left = 0;
+    let mut right = 0;
     loop {
         let (sign, line) = match (old.get(left), new.get(right)) {
             (None, None) => break,
@@ -162,7 +167,8 @@ fn diff(old: &[String], new: &[String]) -> Vec<String> {
             (None, Some(added)) => ('+', added),
         };
         lines.push((sign, line));
-        (left, right) = (left + usize::from(sign != '+'), right + usize::from(sign != '-'));
+        left += usize::from(sign != '+');
+        right += usize::from(sign != '-');
     }
     let is_shown = |index: usize| {
         let mut near = index.saturating_sub(CONTEXT_LINES)..=index + CONTEXT_LINES;

@@ -139,7 +139,8 @@ fn to_wire(kind: &Kind, value: &Value) -> Result<Wire, String> {
             Wire::Bytes(bytes.ok_or("expected base64, or one PEM block")?.into())
         }
         Kind::Enum(descriptor) => {
-            let (names, written) = (enum_names(descriptor), text.to_lowercase().replace('_', "-"));
+            let names = enum_names(descriptor);
+            let written = text.to_lowercase().replace('_', "-");
             let number = names.iter().find(|(_, name)| *name == written).map(|(number, _)| *number);
             Wire::EnumNumber(number.ok_or_else(|| unknown("value", &text, names.iter().map(|(_, name)| name)))?)
         }

@@ -80,7 +80,9 @@ impl Manifest {
     /// # Errors
     /// Fails with the file and line of every invalid or repeated document.
     pub fn parse(files: &[File], default: &Scope) -> Result<Self, Error> {
-        let (mut manifest, mut problems, mut documents) = (Self::default(), Vec::new(), Vec::new());
+        let mut manifest = Self::default();
+        let mut problems = Vec::new();
+        let mut documents = Vec::new();
         let mut report = |path: &str, (line, message): Problem| problems.push(format!("{path}:{line}: {message}"));
         for file in files {
             match read(file) {

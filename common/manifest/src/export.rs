@@ -30,7 +30,8 @@ pub async fn export(cluster: &dyn Cluster, namespace: Option<&NamespaceName>) ->
     let mut writer = Writer { files: BTreeMap::new(), notes: BTreeSet::new() };
     let mut pending = vec![namespace.map(ToString::to_string)];
     while let Some(scope) = pending.pop() {
-        let (mut listings, mut hidden) = (Vec::new(), None);
+        let mut listings = Vec::new();
+        let mut hidden = None;
         for kind in kinds::all_in(scope.as_deref()) {
             match live::list(cluster, kind, scope.as_deref()).await {
                 Err(refusal) if namespace.is_some() && live::is_hidden(&refusal) => {

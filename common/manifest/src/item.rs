@@ -93,11 +93,13 @@ impl Item {
     /// Fails with a message for the user if a text is invalid, or if the resource cannot be changed.
     pub fn update(&self, input: impl Fn(&str) -> Option<String>) -> Result<Option<(Step, Change)>, String> {
         let (kind, old) = self.editable().ok_or("this resource cannot be edited")?;
-        let (id, mut fields) = (kind.id(&old.message), old.fields.clone());
+        let id = kind.id(&old.message);
+        let mut fields = old.fields.clone();
         // Browsers change the line endings of every text, and drop a leading one.
         let unix = |text: &str| text.replace("\r\n", "\n").replace('\r', "\n");
         for field in mutable_fields(kind) {
-            let (name, shown) = (field.name(), unix(&setting(field, old.fields.get(field.name())).text));
+            let name = field.name();
+            let shown = unix(&setting(field, old.fields.get(field.name())).text);
             if let Some(text) = input(name).map(|text| unix(&text)).filter(|text| text.trim() != shown.trim()) {
                 let value =
                     parse(field, &text).map_err(|(line, problem)| format!("`{name}`, line {line}: {problem}"))?;
@@ -166,7 +168,8 @@ fn setting(field: &FieldDescriptor, value: Option<&Value>) -> Setting {
         Type::Enum(_) if !field.is_list() => std::iter::once(String::new()).chain(values).collect(),
         _ => Vec::new(),
     };
-    let (name, text) = (field.name().to_owned(), lines.join("\n"));
+    let name = field.name().to_owned();
+    let text = lines.join("\n");
     let is_multiline = field.is_list() || is_mapping(field) || name == "text" || text.contains(['\n', '\r']);
     Setting { name, text, help: format!("{}{syntax}", comment(field.full_name())), choices, is_multiline }
 }

@@ -129,7 +129,8 @@ impl Kind {
     /// takes, except those that are output only or secret.
     pub(crate) fn new(name: &'static str, message: &str, naming: Naming, read: Action, set: Method) -> Option<Self> {
         let message = descriptors::pool()?.get_message_by_name(&format!("chancery.{message}"))?;
-        let (has_body, id_field) = (set.body(&message).is_some(), id_field(name));
+        let has_body = set.body(&message).is_some();
+        let id_field = id_field(name);
         let is_settable = |field: &FieldDescriptor| {
             (has_body || set.has_field(field.name()))
                 && !["name", "etag", "request_id", "validate_only", id_field.as_str()].contains(&field.name())
@@ -194,7 +195,8 @@ impl Kind {
             Naming::Singleton => (None, String::new()),
             Naming::Field(field) => (None, text(values, field).to_owned()),
             Naming::Binding => {
-                let (role, principal) = (text(values, "role"), text(values, "principal"));
+                let role = text(values, "role");
+                let principal = text(values, "principal");
                 let scope = canonical_text("scope", text(values, "scope"), None);
                 (namespace_of(&scope), format!("{role}@{scope} ({principal})"))
             }

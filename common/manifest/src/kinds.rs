@@ -446,7 +446,8 @@ fn complete_login_role(fields: &mut Fields, id: &Id, _: Option<&Fields>) -> Resu
 
 /// Expresses a change to a list as the items to add and to remove.
 fn split_list(values: &mut Fields, old: &Fields, [list, add, remove]: [&str; 3]) {
-    let (old, new) = (text_set(old, list), text_set(values, list));
+    let old = text_set(old, list);
+    let new = text_set(values, list);
     values.insert(add.into(), new.difference(&old).cloned().collect());
     values.insert(remove.into(), old.difference(&new).cloned().collect());
 }

@@ -46,7 +46,8 @@ pub(crate) struct Listing {
 
 /// Reads all pages of a list.
 pub(crate) async fn list(cluster: &dyn Cluster, kind: &Kind, namespace: Option<&str>) -> Result<Listing, Refusal> {
-    let (mut listing, mut token) = (Listing::default(), String::new());
+    let mut listing = Listing::default();
+    let mut token = String::new();
     loop {
         let request = json!({"parent": kind::parent(namespace), "page_size": PAGE_SIZE_MAX, "page_token": token});
         let response = read(cluster, kind.read, codec::object(request)).await.map_err(|refusal| {

@@ -108,7 +108,8 @@ impl Planner<'_> {
     ) -> Vec<Edit> {
         let mut edits = Vec::new();
         for (id, Declared { fields, source }) in declared {
-            let (old, name) = (listing.resources.remove(id), kind.describe(id));
+            let old = listing.resources.remove(id);
+            let name = kind.describe(id);
             match &old {
                 Some(old) if old.status == Status::Quarantined => self.note(&name, "quarantined"),
                 Some(old) if kind.name == "Key" && !old.message.contains_key("enabled") => self.note(&name, "disabled"),

@@ -56,7 +56,9 @@ pub fn request_target(request: &Value) -> Option<String> {
 
 /// Returns what the steps would change: for a plan, its diff. A step that has already run is shown whole.
 pub async fn review(cluster: &dyn Cluster, steps: &[Step]) -> Vec<Change> {
-    let (mut listings, mut changed, mut changes) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+    let mut listings = BTreeMap::new();
+    let mut changed = BTreeSet::new();
+    let mut changes = Vec::new();
     for (index, step) in steps.iter().enumerate() {
         let mut shown = None;
         if let Some((kind, items)) = decode(step) {
@@ -126,7 +128,8 @@ fn reproduce(kind: &Kind, items: Vec<Item>, listing: &Listing, step: &Step) -> O
         let old = listing.resources.get(&id).cloned();
         let Some(values) = values else { return Some(Edit::delete(id, old?)) };
         let method = if old.is_some() { &kind.update } else { &kind.create };
-        let (mask, has_body) = (values.get("update_mask").map(codec::texts), method.body(&kind.message).is_some());
+        let mask = values.get("update_mask").map(codec::texts);
+        let has_body = method.body(&kind.message).is_some();
         let is_set = |name: &str| mask.as_ref().map_or(has_body || method.has_field(name), |mask| mask.contains(&name));
         let value = |name: &str| if is_set(name) { values.get(name) } else { old.as_ref()?.fields.get(name) }.cloned();
         let names = kind.fields.iter().map(|field| field.name());

@@ -73,9 +73,11 @@ impl Step {
 /// bound on its encoded size, and the length of its name, path and parent, which the audit record lists.
 pub fn entry_batch_len(sizes: impl Iterator<Item = (usize, usize)>) -> usize {
     const AUDIT_PUNCTUATION_BYTES: usize = 4;
-    let (mut bytes, mut audit_bytes) = (0, 0);
+    let mut bytes = 0;
+    let mut audit_bytes = 0;
     let fits = |(size, listed): &(usize, usize)| {
-        (bytes, audit_bytes) = (bytes + size, audit_bytes + listed + AUDIT_PUNCTUATION_BYTES);
+        bytes += size;
+        audit_bytes = audit_bytes + listed + AUDIT_PUNCTUATION_BYTES;
         bytes <= ENTRY_BATCH_BYTES_MAX && audit_bytes <= ENTRY_BATCH_AUDIT_BYTES_MAX
     };
     sizes.take(ENTRY_BATCH_MAX).take_while(fits).count().max(1)
@@ -106,8 +108,10 @@ pub(crate) fn method(kind: &Kind, operation: Operation) -> &Method {
 
 /// Collects every value that a request for this edit could need, and puts each where the request has a field for it.
 pub(crate) fn request(kind: &Kind, edit: &Edit) -> Fields {
-    let (method, empty) = (method(kind, edit.operation()), Fields::new());
-    let (body_field, old) = (method.body(&kind.message), edit.old.as_ref().map_or(&empty, |old| &old.message));
+    let method = method(kind, edit.operation());
+    let empty = Fields::new();
+    let body_field = method.body(&kind.message);
+    let old = edit.old.as_ref().map_or(&empty, |old| &old.message);
     let mut values = edit.new.clone().unwrap_or_default();
     if method.has_field("update_mask") {
         let paths = edit.changed_fields();

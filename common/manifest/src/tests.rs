@@ -61,8 +61,8 @@ fn every_change_has_a_manifest_or_a_reason() {
     let managed = actions();
     let others = Action::ALL.iter().filter(|action| action.kind() == ActionKind::Mutate && !managed.contains(action));
     let others: BTreeSet<&str> = others.map(|action| action.name()).collect();
-    let (missing, stale): (Vec<_>, Vec<_>) =
-        (others.difference(&listed).collect(), listed.difference(&others).collect());
+    let missing: Vec<_> = others.difference(&listed).collect();
+    let stale: Vec<_> = listed.difference(&others).collect();
     assert!(missing.is_empty(), "add a row to kinds.rs, or a reason to no-manifest.txt, for {missing:?}");
     assert!(stale.is_empty(), "remove {stale:?} from no-manifest.txt");
 }
@@ -261,8 +261,10 @@ fn update_keeps_the_client_secret() {
 fn entries_are_batched_with_the_same_bytes_every_time() {
     let entry =
         |n| format!("- {{kind: Entry, name: e{n}, parent_agent: a, selectors: [s], labels: {{a: 1, b: 2, c: 3}}}}\n");
-    let (text, cluster) = ((0..1_001).map(entry).collect::<String>(), Responses(json!({})));
-    let (first, second) = (plan_for(&text, &cluster).expect("plans"), plan_for(&text, &cluster).expect("plans"));
+    let text = (0..1_001).map(entry).collect::<String>();
+    let cluster = Responses(json!({}));
+    let first = plan_for(&text, &cluster).expect("plans");
+    let second = plan_for(&text, &cluster).expect("plans");
     assert_eq!((first.steps.len(), first.changes.len()), (2, 1_001));
     assert!(first.steps == second.steps);
 }

@@ -384,7 +384,8 @@ mod tests {
     #[test]
     fn only_regular_files_may_be_replaced() {
         let dir = tempfile::tempdir().expect("create temp dir");
-        let (file, link) = (dir.path().join("file"), dir.path().join("link"));
+        let file = dir.path().join("file");
+        let link = dir.path().join("link");
         check_replaceable(&file).expect("a missing file is accepted");
         write(&file, b"x").expect("writes");
         check_replaceable(&file).expect("a regular file is accepted");

@@ -33,7 +33,8 @@ pub enum ShareError {
 /// Returns [`ShamirError::Threshold`] if the threshold is invalid, or [`ShamirError::TooFew`] if the shares fail a
 /// self-test, which is not expected to happen.
 pub fn generate(cluster: ClusterId, threshold: u8, count: u8) -> Result<(ShamirSeal, Vec<SecretBytes>), ShamirError> {
-    let (private, id) = (crypto::entropy::secret::<32>(), crypto::entropy::array::<16>());
+    let private = crypto::entropy::secret::<32>();
+    let id = crypto::entropy::array::<16>();
     let shares = shamir::split(&private, threshold, count)?;
     let seal = ShamirSeal {
         id: id.to_vec(),

@@ -72,7 +72,8 @@ impl SshAgentKey {
         let key = Self { socket: socket()?, point };
         let reply = key.call(&[&[REQUEST_IDENTITIES]], IDENTITIES_ANSWER)?;
         // A count is followed by each key and its comment.
-        let (mut rest, blob) = (reply.get(4..).unwrap_or_default(), key.blob());
+        let mut rest = reply.get(4..).unwrap_or_default();
+        let blob = key.blob();
         let is_listed = std::iter::from_fn(|| take_string(&mut rest)).step_by(2).any(|listed| listed == blob);
         if is_listed { Ok(key) } else { Err(SshAgentError::MissingKey) }
     }
@@ -245,7 +246,8 @@ mod tests {
 
     #[test]
     fn only_a_valid_signature_of_the_key_is_accepted() {
-        let (dir, signer) = (tempfile::tempdir().expect("temp dir"), P256Signer::generate());
+        let dir = tempfile::tempdir().expect("temp dir");
+        let signer = P256Signer::generate();
         let key = SshAgentKey { socket: dir.path().join("agent"), point: point(&signer) };
         assert!(matches!(key.sign(b"m"), Err(SshAgentError::Unreachable { .. })));
         let listener = UnixListener::bind(&key.socket).expect("binds");

@@ -70,7 +70,8 @@ impl std::str::FromStr for Budget {
 impl std::fmt::Display for Budget {
     /// Uses one unit for the period, because [`Millis`] would drop the minutes of `1d 1h 1m`.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (items, minutes) = (self.items, self.period.0 / 60_000);
+        let items = self.items;
+        let minutes = self.period.0 / 60_000;
         match (minutes % 1_440, minutes % 60) {
             (0, _) => write!(f, "{items}/{}d", minutes / 1_440),
             (_, 0) => write!(f, "{items}/{}h", minutes / 60),

@@ -153,7 +153,8 @@ mod tests {
         ]);
         let authentication = Authentication { subject_ids: vec!["A@corp.example".into()], ..Authentication::default() };
         let lookup = |text: &str| Signals::lookup(&principal(text), &authentication, |key| rows.get(key));
-        let (risk, sessions_revoked_at) = (RiskLevel::Medium, Some(Time(5)));
+        let risk = RiskLevel::Medium;
+        let sessions_revoked_at = Some(Time(5));
         let expected = Signals { risk, device_compliant: Some(false), sessions_revoked_at, ..none() };
         assert_eq!(lookup("users/corp/Alice"), expected);
         assert_eq!(lookup("identityProviders/corp"), none(), "the identity provider's own SCIM token is not revoked");

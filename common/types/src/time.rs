@@ -137,7 +137,9 @@ impl std::fmt::Display for Millis {
     /// print 90 days as months, days, hours, minutes and seconds.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let secs = self.0 / 1_000;
-        let (days, hours, minutes) = (secs / 86_400, secs / 3_600 % 24, secs / 60 % 60);
+        let days = secs / 86_400;
+        let hours = secs / 3_600 % 24;
+        let minutes = secs / 60 % 60;
         match (days, hours, minutes, secs) {
             (1.., 0, _, _) => write!(f, "{days}d"),
             (1.., _, _, _) => write!(f, "{days}d {hours}h"),

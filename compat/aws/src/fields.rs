@@ -92,7 +92,8 @@ impl Fields {
             into_array(value)?.into_iter().map(pair).collect::<Option<Vec<_>>>()
         })?;
         let Some(tags) = tags else { return Ok(None) };
-        let (count, labels) = (tags.len(), BTreeMap::from_iter(tags));
+        let count = tags.len();
+        let labels = BTreeMap::from_iter(tags);
         if labels.len() != count || labels.keys().any(|key| key.to_lowercase().starts_with("aws:")) {
             return Err(Error::new("TagException", "each tag needs its own key, which cannot start with `aws:`"));
         }

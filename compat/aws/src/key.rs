@@ -128,7 +128,8 @@ impl Key {
 
     /// Checks that the key has the purpose and supports the algorithm of a request.
     pub(crate) fn require(&self, usage: &str, algorithm: &str) -> Result<(), Error> {
-        let (supported, own_usage) = (self.algorithms(), self.usage());
+        let supported = self.algorithms();
+        let own_usage = self.usage();
         if own_usage == usage && supported.contains(&algorithm) {
             return Ok(());
         }

@@ -107,7 +107,9 @@ fn authenticate<'a>(
         "" => crypto::entropy::array(),
         id => crypto::mac::hmac_sha256(id.as_bytes(), &[access_key_id.as_bytes(), &request.body]),
     };
-    let (principal, namespace, expires) = (session.principal, session.namespace, session.expires);
+    let principal = session.principal;
+    let namespace = session.namespace;
+    let expires = session.expires;
     Ok(Call { client: &*request.client, access_key_id, principal, namespace, expires, invocation_id })
 }
 

@@ -83,7 +83,8 @@ fn checked_date(head: &Parts, now: Time) -> Result<(&'static str, String), Error
     let (date, text) = date
         .and_then(|date| Some((date, date.format(DATE_FORMAT).ok()?)))
         .ok_or_else(|| incomplete("`X-Amz-Date` must be a time such as 20260131T235959Z"))?;
-    let (seconds, now_seconds) = (u64::try_from(date.unix_timestamp()).unwrap_or(0), now.as_unix_seconds());
+    let seconds = u64::try_from(date.unix_timestamp()).unwrap_or(0);
+    let now_seconds = now.as_unix_seconds();
     if seconds.abs_diff(now_seconds) > SKEW_SECONDS_MAX {
         // Some clients correct their clock when they see these words.
         let problem = if seconds < now_seconds { "Signature expired" } else { "Signature not yet current" };
@@ -167,7 +168,8 @@ mod tests {
 
     #[test]
     fn altered_requests_are_refused() {
-        let (invalid, incomplete) = (Err("InvalidSignatureException"), Err("IncompleteSignatureException"));
+        let invalid = Err("InvalidSignatureException");
+        let incomplete = Err("IncompleteSignatureException");
         for (old, new, expected) in [
             ("POST /\nHost: kms.test:8443", "POST https://kms.test:8443/", Ok(true)),
             ("\nHost", "\nX-Forwarded-For: a\nHost", Ok(true)),

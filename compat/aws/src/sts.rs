@@ -63,7 +63,9 @@ impl Form {
     /// Reads the parameters of AssumeRoleWithWebIdentity.
     pub(crate) fn into_web_identity(mut self) -> Result<WebIdentity, Error> {
         let mut take = |name| self.0.remove(name).unwrap_or_default();
-        let (arn, token, seconds) = (take("RoleArn"), take("WebIdentityToken"), take("DurationSeconds"));
+        let arn = take("RoleArn");
+        let token = take("WebIdentityToken");
+        let seconds = take("DurationSeconds");
         // Audit records name the identity, not a session name that the caller chose.
         let is_unused = |(name, value): &(&String, &String)| {
             !value.is_empty() && !["Action", "Version", "RoleSessionName"].contains(&name.as_str())
@@ -128,7 +130,8 @@ pub(crate) async fn caller_identity(call: &Call<'_>) -> Result<String, Error> {
 
 /// Returns the status and the body of the response to `action`.
 pub(crate) fn encode(result: Result<(&str, String), Error>, request_id: &str) -> (StatusCode, String) {
-    let (request_id, xmlns) = (elements(&[("RequestId", request_id)]), format!("xmlns=\"{XML_NAMESPACE}\""));
+    let request_id = elements(&[("RequestId", request_id)]);
+    let xmlns = format!("xmlns=\"{XML_NAMESPACE}\"");
     let error = match result {
         Ok((action, result)) => {
             let content = format!("<{action}Result>{result}</{action}Result><ResponseMetadata>{request_id}");

@@ -147,7 +147,8 @@ impl Client {
     /// # Errors
     /// Fails if the node accepts no requests, or the body is incomplete or too large.
     pub async fn read_aws_request(&mut self, head: &Parts, body: Body) -> Result<AwsRequest<'_>, HttpError> {
-        let (node, connection) = (self.node(), &self.connection);
+        let node = self.node();
+        let connection = &self.connection;
         let token = head.headers.get("x-amz-security-token").and_then(|value| value.to_str().ok());
         let credentials =
             AwsCredentials::find(&*node.accept_request(Action::CreateAwsCredentials)?, token.unwrap_or_default())?;
@@ -229,7 +230,8 @@ impl Client {
     /// Fails if the session has expired or was revoked.
     pub async fn aws_account_id(&self) -> Result<Option<String>, Refusal> {
         self.invoke(proto::cluster::v1::WhoAmIRequest {}).await?;
-        let (state, bearer) = (self.state()?, self.context.credentials.bearer.as_ref());
+        let state = self.state()?;
+        let bearer = self.context.credentials.bearer.as_ref();
         let namespace = bearer.and_then(|bearer| state.namespace(&bearer.aws_session()?.namespace));
         Ok(namespace.map(|row| kms::aws::account_id(row.id)))
     }
@@ -239,7 +241,8 @@ impl Client {
         &self,
         request: wire::ListAliasesRequest,
     ) -> Result<(Vec<AwsAlias>, String), Refusal> {
-        let (listed, state) = (self.invoke(request).await?, self.state()?);
+        let listed = self.invoke(request).await?;
+        let state = self.state()?;
         let complete = |alias: wire::Alias| {
             let (namespace, name) = kernel::common::resource_name::key(&alias.key).ok()?;
             let key = state.key(&namespace, &name).filter(|key| kms::aws::key_spec(key).is_some())?;
@@ -255,7 +258,8 @@ impl Client {
         let state = self.state()?;
         let old = state.alias(namespace, alias).and_then(|row| state.key(namespace, &row.key));
         let is_compatible = old.is_none_or(|old| old.algorithm.purpose() == key.kind.algorithm.purpose());
-        let (name, validate_only) = (format!("namespaces/{namespace}/aliases/{alias}"), !is_compatible);
+        let name = format!("namespaces/{namespace}/aliases/{alias}");
+        let validate_only = !is_compatible;
         self.invoke(wire::UpdateAliasRequest { name, key: key.name(), validate_only, ..Default::default() }).await?;
         Ok(is_compatible)
     }
@@ -361,7 +365,8 @@ impl Lookup for KeyPair<AwsKey<'_>> {
     type Found = KeyPair<Option<Key>>;
 
     fn find(&self, state: &State) -> (Self::Address, Self::Found) {
-        let (from, to) = (self.source.find(state), self.destination.find(state));
+        let from = self.source.find(state);
+        let to = self.destination.find(state);
         (KeyPair { source: from.0, destination: to.0 }, KeyPair { source: from.1, destination: to.1 })
     }
 

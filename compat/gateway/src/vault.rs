@@ -307,7 +307,8 @@ impl Client {
     /// Returns the mount that `path` is below, and the rest of the path. Report an error only after
     /// [`Self::refuse_in_mount`].
     pub async fn find_mount<'p>(&self, path: &'p str) -> Result<Option<(Mount, &'p str)>, Refusal> {
-        let (mut state, credentials) = (self.state()?, &self.context.credentials);
+        let mut state = self.state()?;
+        let credentials = &self.context.credentials;
         // The mount may just have been created through another node.
         if state.mount_of(path).is_none()
             && !credentials.is_empty()
@@ -348,7 +349,8 @@ impl Client {
         }
         let mut labels = request.labels.clone();
         labels.insert(vault::MOUNT_LABEL.to_owned(), vault::unique_name(&mount.path));
-        let (parent, vault_name) = (mount.parent(), name.path.clone());
+        let parent = mount.parent();
+        let vault_name = name.path.clone();
         Ok(self.create_key(wire::CreateKeyRequest { parent, key_id, vault_name, labels, ..request }).await?.0)
     }
 
@@ -374,7 +376,8 @@ impl Client {
         let state = self.state()?;
         let Some(issuer) = state.certificate_issuer(issuer) else { return Ok(Vec::new()) };
         let versions = issuer.versions.iter().filter_map(|(number, row)| {
-            let (is_imported, crl_lifetime) = (state.is_imported_key(&row.key.id), issuer.settings.crl_lifetime);
+            let is_imported = state.is_imported_key(&row.key.id);
+            let crl_lifetime = issuer.settings.crl_lifetime;
             Some(CaVersion { number: *number, chain: row.chain.clone()?, is_imported, crl_lifetime })
         });
         Ok(versions.collect())

@@ -109,8 +109,8 @@ pub(crate) fn route(item: &Item) -> String {
 
 /// Returns the minor version in the structure `Protocol Version`, or `None` if we do not speak that version.
 pub(crate) fn minor_version(version: &Item) -> Result<Option<i32>, Refusal> {
-    let (major, minor): (i32, i32) =
-        (version.required(Tag::PROTOCOL_VERSION_MAJOR)?, version.required(Tag::PROTOCOL_VERSION_MINOR)?);
+    let major: i32 = version.required(Tag::PROTOCOL_VERSION_MAJOR)?;
+    let minor: i32 = version.required(Tag::PROTOCOL_VERSION_MINOR)?;
     Ok((major == 1 && (0..=NEWEST_MINOR_VERSION).contains(&minor)).then_some(minor))
 }
 
@@ -149,10 +149,11 @@ impl Call<'_> {
                 "templates are not supported: send the attributes themselves",
             ));
         }
-        let (parent, attributes) = (self.parent, template.map(encode_attributes).unwrap_or_default());
+        let parent = self.parent;
+        let attributes = template.map(encode_attributes).unwrap_or_default();
         let request = wire::CreateKmipObjectRequest { parent, identifier: new_identifier(), attributes, ..request };
-        let (client, request) =
-            (self.client, |request_id| wire::CreateKmipObjectRequest { request_id, ..request.clone() });
+        let client = self.client;
+        let request = |request_id| wire::CreateKmipObjectRequest { request_id, ..request.clone() };
         let created = until_acknowledged(|request_id| client.invoke(request(request_id))).await?;
         Ok(identifier_item(self.placeholder.insert(created.identifier)))
     }
@@ -236,7 +237,8 @@ async fn locate(call: Call<'_>) -> Reply {
         let number = call.payload.optional::<i32>(tag)?.map(u32::try_from).transpose();
         number.map_err(|_| Refusal::invalid(format!("the field `{tag}` is negative")))
     };
-    let (offset, max_items) = (number(Tag::OFFSET_ITEMS)?.unwrap_or(0), number(Tag::MAXIMUM_ITEMS)?);
+    let offset = number(Tag::OFFSET_ITEMS)?.unwrap_or(0);
+    let max_items = number(Tag::MAXIMUM_ITEMS)?;
     let attributes = encode_attributes(call.payload);
     let mut found = call
         .client
@@ -258,7 +260,8 @@ async fn locate(call: Call<'_>) -> Reply {
 
 async fn get(call: Call<'_>) -> Reply {
     call.refuse_fields(&[Tag::KEY_WRAPPING_SPECIFICATION, Tag::KEY_COMPRESSION_TYPE])?;
-    let (identifier, wanted) = (call.identifier()?, call.payload.optional::<u32>(Tag::KEY_FORMAT_TYPE)?);
+    let identifier = call.identifier()?;
+    let wanted = call.payload.optional::<u32>(Tag::KEY_FORMAT_TYPE)?;
     let request = wire::ExportKmipObjectRequest { parent: call.parent, identifier: identifier.clone() };
     let mut object = Item::decode(&call.client.invoke(request).await?.object)?;
     if let Some(wanted) = wanted {
@@ -364,7 +367,8 @@ async fn discover_versions(call: Call<'_>) -> Reply {
 }
 
 async fn encrypt(call: Call<'_>) -> Reply {
-    let (identifier, input) = (call.identifier()?, call.cipher_input()?);
+    let identifier = call.identifier()?;
+    let input = call.cipher_input()?;
     let needs_iv = input.iv.is_empty();
     let request =
         wire::EncryptWithKmipObjectRequest { parent: call.parent, identifier: identifier.clone(), input: Some(input) };
@@ -376,7 +380,8 @@ async fn encrypt(call: Call<'_>) -> Reply {
 }
 
 async fn decrypt(call: Call<'_>) -> Reply {
-    let (identifier, input) = (call.identifier()?, Some(call.cipher_input()?));
+    let identifier = call.identifier()?;
+    let input = Some(call.cipher_input()?);
     let request = wire::DecryptWithKmipObjectRequest { parent: call.parent, identifier: identifier.clone(), input };
     Ok(vec![identifier_item(&identifier), Tag::DATA.with(call.client.invoke(request).await?.data)])
 }

@@ -252,7 +252,8 @@ impl Role {
     /// Returns the option that a profile cannot enforce, and what to do instead.
     pub fn to_profile(&self, destination: &Destination<'_>) -> Result<(PkiProfile, Vec<String>), String> {
         let Destination { namespace, profile, role, issuer, .. } = *destination;
-        let (mut changed, defaults) = (self.to_json(), Self::default().to_json());
+        let mut changed = self.to_json();
+        let defaults = Self::default().to_json();
         changed.retain(|name, value| defaults.get(name) != Some(&*value));
         if !self.not_after.is_empty() {
             return Err("`not_after` is not supported: use `max_ttl`".to_owned());
@@ -328,7 +329,8 @@ impl Role {
         {
             warnings.push("a domain with `*` has no effect without `allow_glob_domains`".to_owned());
         }
-        let (patterns, mut suffixes) = (self.dns_patterns(), BTreeSet::from_iter(self.required_suffixes()));
+        let patterns = self.dns_patterns();
+        let mut suffixes = BTreeSet::from_iter(self.required_suffixes());
         if self.allows_any_suffix() {
             suffixes.extend(owned_suffixes.iter().cloned());
             warnings.push(format!(
@@ -352,7 +354,8 @@ impl Role {
     /// Sets the short names, common names, email addresses and URIs. Vault checks the first three against its domains.
     fn set_other_names(&self, profile: &mut PkiProfile, warnings: &mut Vec<String>) {
         let patterns = if self.allow_any_name { BTreeSet::from(["*".to_owned()]) } else { self.patterns() };
-        let (mut short_names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+        let mut short_names = BTreeSet::new();
+        let mut addresses = BTreeSet::new();
         for pattern in patterns {
             let host = host_pattern(&pattern);
             match &host {
@@ -398,7 +401,8 @@ impl Role {
                 );
             }
         };
-        (profile.key_types, profile.min_key_bits) = (key_types.into_iter().map(i32::from).collect(), min_key_bits);
+        profile.key_types = key_types.into_iter().map(i32::from).collect();
+        profile.min_key_bits = min_key_bits;
         Ok(())
     }
 

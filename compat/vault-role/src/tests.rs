@@ -5,8 +5,11 @@ use serde_json::json;
 use super::*;
 
 fn translate(role: Value, owned: &[&str]) -> Result<(PkiProfile, Vec<String>), String> {
-    let (owned_suffixes, max_ttl) = (&texts(owned), Some(Millis::from_days(10)));
-    let (namespace, profile, issuer) = ("pay", "web", "corp");
+    let owned_suffixes = &texts(owned);
+    let max_ttl = Some(Millis::from_days(10));
+    let namespace = "pay";
+    let profile = "web";
+    let issuer = "corp";
     let destination =
         Destination { namespace, profile, role: "web", issuer, owned_suffixes, default_ttl: None, max_ttl };
     Role::from_json(role)?.to_profile(&destination)

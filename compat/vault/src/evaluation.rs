@@ -34,7 +34,8 @@ impl Query<VaultFeature> for wire::EvaluateVaultRequestsRequest {
         if self.requests.len() > BATCH_ITEMS_MAX {
             return Err(Refusal::invalid(format!("a call can evaluate at most {BATCH_ITEMS_MAX} requests: split it")));
         }
-        let (started, mut errors) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut errors = Vec::new();
         for request in self.requests {
             errors.push(evaluate(context, request).await?);
             if started.elapsed() > CALL_DURATION {

@@ -13,7 +13,8 @@ pub(crate) async fn list(call: &Call<'_>) -> Result<Vec<wire::Mount>, Error> {
 
 /// Returns the mount at a path, with its options.
 pub(crate) async fn find(call: &Call<'_>, path: &str) -> Result<wire::Mount, Error> {
-    let (mounts, hash) = (list(call).await?, short_hash(path));
+    let mounts = list(call).await?;
+    let hash = short_hash(path);
     let stays = mounts.iter().filter_map(|it| it.vault_options.get(OTHER_ENGINES_OPTION)).any(|it| it.contains(&hash));
     match mounts.into_iter().find(|mount| mount.path == path) {
         Some(mount) => Ok(mount),

@@ -33,7 +33,8 @@ impl Mutation<VaultFeature> for wire::CreateMountRequest {
             (wire::MountType::Pki, issuer) => MountKind::Pki(resource_name::certificate_issuer(issuer)?),
             _ => return Err(Refusal::invalid("`type` must be TRANSIT, or PKI with a `certificate_issuer`")),
         };
-        let (path, namespace) = (trimmed(&mount.path).to_owned(), resource_name::namespace(&mount.namespace)?);
+        let path = trimmed(&mount.path).to_owned();
+        let namespace = resource_name::namespace(&mount.namespace)?;
         let id = Some(types::Revision(u64::from_be_bytes(crypto::entropy::array())));
         Ok(Command::Mount(MountCommand::Create { id, path, namespace, kind, settings: settings(mount)? }))
     }
@@ -52,7 +53,8 @@ impl Mutation<VaultFeature> for wire::UpdateMountRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let mount = required(self.mount.as_ref())?;
-        let (path, given) = (trimmed(&mount.path), settings(mount)?);
+        let path = trimmed(&mount.path);
+        let given = settings(mount)?;
         let mut settings = find(context.state, path)?.settings.clone();
         let mask = self.update_mask.as_ref().map(|mask| mask.paths.as_slice()).filter(|paths| !paths.is_empty());
         let unsupported = || {

@@ -54,7 +54,8 @@ pub(crate) fn take_changes(
 pub(crate) async fn update(call: &Call<'_>, mount: wire::Mount, mut paths: Vec<String>) -> Result<(), Error> {
     paths.extend(mount.vault_options.keys().map(|path| format!("vault_options.{path}")));
     if !paths.is_empty() {
-        let (mount, update_mask) = (Some(mount), Some(FieldMask { paths }));
+        let mount = Some(mount);
+        let update_mask = Some(FieldMask { paths });
         call.client.invoke(wire::UpdateMountRequest { mount, update_mask, ..Default::default() }).await?;
     }
     Ok(())

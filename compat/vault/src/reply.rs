@@ -51,12 +51,14 @@ impl Reply {
     }
 
     pub(crate) fn encode(self, warnings: Vec<String>) -> Encoded {
-        let (mut lease_id, mut seconds) = (Value::from(""), 0);
+        let mut lease_id = Value::from("");
+        let mut seconds = 0;
         let (status, mut data, auth) = match self {
             Self::Data(data) => (StatusCode::OK, data, Value::Null),
             Self::DataWithStatus(status, data) => (status, data, Value::Null),
             Self::Leased(data, id, duration) => {
-                (lease_id, seconds) = (id.into(), duration);
+                lease_id = id.into();
+                seconds = duration;
                 (StatusCode::OK, data, Value::Null)
             }
             Self::Auth(auth) => (StatusCode::OK, Value::Null, auth),

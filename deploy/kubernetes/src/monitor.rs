@@ -35,7 +35,8 @@ pub(crate) struct Monitor {
 impl Monitor {
     /// Adds the metrics that every plugin has to `registry`. The plugin is not ready at first, because of `problem`.
     pub(crate) fn new(mut registry: Registry, problem: &str) -> Self {
-        let (requests, ready): (Family<RequestLabels, Counter>, Gauge) = (Family::default(), Gauge::default());
+        let requests: Family<RequestLabels, Counter> = Family::default();
+        let ready: Gauge = Gauge::default();
         registry.register("requests", "Requests from Kubernetes", requests.clone());
         registry.register("ready", "1 while /readyz succeeds", ready.clone());
         Self { registry, requests, ready, problem: Mutex::new(Some(problem.to_owned())) }
@@ -66,7 +67,8 @@ impl Monitor {
         let Some(address) = address else { return std::future::pending().await };
         let listener =
             TcpListener::bind(address).await.map_err(|source| PluginError::HealthPort { address, source })?;
-        let (capacity, idle) = (PLUGIN_HEALTH_CONNECTIONS_MAX, CONNECTION_IDLE_TIMEOUT.to_std());
+        let capacity = PLUGIN_HEALTH_CONNECTIONS_MAX;
+        let idle = CONNECTION_IDLE_TIMEOUT.to_std();
         let limiter = ConnectionLimiter::new("health", capacity, capacity, idle);
         daemon::serve_status(listener, limiter, Arc::new(move |path| self.respond(path))).await;
         Ok(())
@@ -101,8 +103,8 @@ pub(crate) mod tests {
     /// Asserts that the section `heading` of the metrics reference lists exactly the metrics of `monitor`.
     pub(crate) fn assert_documented(monitor: &Monitor, heading: &str) {
         monitor.count("Test", true);
-        let (page, body) =
-            (include_str!("../../../docs/reference/metrics.md"), monitor.respond("/metrics").into_body());
+        let page = include_str!("../../../docs/reference/metrics.md");
+        let body = monitor.respond("/metrics").into_body();
         let section = page.split("\n## ").find(|section| section.starts_with(heading)).expect("the section exists");
         let listed = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
         let exported =

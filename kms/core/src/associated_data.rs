@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn lengths_are_limited() {
-        let (ns, context) = (NamespaceName::default_namespace(), EncryptionContext::EMPTY);
+        let ns = NamespaceName::default_namespace();
+        let context = EncryptionContext::EMPTY;
         assert!(Binding::new(&ns, &context, &vec![0; AAD_BYTES_MAX]).is_ok());
         assert!(Binding::new(&ns, &context, &vec![0; AAD_BYTES_MAX + 1]).is_err());
         for (key, is_allowed) in [("a", true), ("ab", false)] {

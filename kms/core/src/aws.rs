@@ -151,10 +151,11 @@ mod tests {
     #[test]
     fn arns_are_stable() {
         let id = |hex| KeyId::from_hex(hex).unwrap();
-        let (namespace, key_id) = (id("f0f1f2f3f4f5f6f7f8f9fafbfcfdfeff"), id("0011223344556677c899aabbccddeeff"));
+        let namespace = id("f0f1f2f3f4f5f6f7f8f9fafbfcfdfeff");
+        let key_id = id("0011223344556677c899aabbccddeeff");
         let periods = MinPeriods { rotation: Millis::ZERO, waiting_period: Millis::ZERO };
-        let (material, stamp) =
-            (WrappedMaterial::symmetric(vec![1]), ChangeStamp { now: Time(1), revision: Revision(1) });
+        let material = WrappedMaterial::symmetric(vec![1]);
+        let stamp = ChangeStamp { now: Time(1), revision: Revision(1) };
         let (key, _) =
             Key::create(key_id, Algorithm::Aes256Gcm, KeySettings::default(), periods, material, stamp).unwrap();
         let expected = "arn:aws:kms:xx-chancery-1:155042619135:key/00112233-4455-4677-8899-aabbccddeeff";

@@ -26,7 +26,8 @@ impl EncryptionContext {
     pub fn new<K: Into<String>, V: Into<String>>(pairs: impl IntoIterator<Item = (K, V)>) -> Result<Self, Refusal> {
         let mut map = BTreeMap::new();
         for (key, value) in pairs {
-            let (key, value) = (key.into(), value.into());
+            let key = key.into();
+            let value = value.into();
             if key.is_empty() {
                 return Err(Refusal::invalid("an encryption context key is empty"));
             }

@@ -107,7 +107,8 @@ impl Header {
         let (&salt, rest) = rest.split_first_chunk::<SALT_BYTES>()?;
         let commitment: [u8; COMMITMENT_BYTES] = rest.try_into().ok()?;
         let version = u32::from_be_bytes(version);
-        let (suite, kind) = (Suite::from_number(suite)?, CiphertextKind::from_flags(flags)?);
+        let suite = Suite::from_number(suite)?;
+        let kind = CiphertextKind::from_flags(flags)?;
         let is_valid = magic == MAGIC && version >= 1;
         is_valid.then_some(Self { suite, kind, key_id: KeyId(key_id), version, salt, commitment })
     }

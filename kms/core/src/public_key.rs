@@ -140,7 +140,8 @@ mod tests {
                 let point = [vec![4], bytes(&jwk, "x"), bytes(&jwk, "y")].concat();
                 assert!(public.ends_with(&point), "{jwk}");
             } else {
-                let (n, e) = (bytes(&jwk, "n"), bytes(&jwk, "e"));
+                let n = bytes(&jwk, "n");
+                let e = bytes(&jwk, "e");
                 // Both values are DER integers. The modulus has a leading zero byte because its high bit is set.
                 let suffix = [&[0], &n[..], &[2, 3], &e].concat();
                 assert!(public.ends_with(&suffix) && e == [1, 0, 1], "{jwk}");

@@ -150,7 +150,8 @@ mod tests {
     /// The offsets of 1,000 keys must be spread roughly evenly over ten buckets of the jitter range.
     #[test]
     fn jitter_spreads_keys_created_together() {
-        let (period, jitter) = (Millis::from_days(30), Millis::from_days(10));
+        let period = Millis::from_days(30);
+        let jitter = Millis::from_days(10);
         let mut buckets = [0_u32; 10];
         for key in 0..1_000_u128 {
             let primary = PrimaryVersion { key: KeyId(key.to_be_bytes()), version: 1, since: Time(0) };

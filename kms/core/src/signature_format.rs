@@ -45,7 +45,8 @@ impl SignatureFormat {
     pub fn decode(self, algorithm: Algorithm, signature: &[u8]) -> Result<Vec<u8>, Refusal> {
         let Some(field_bytes) = self.raw_field_bytes(algorithm)? else { return Ok(signature.to_vec()) };
         ecdsa_raw_to_der(signature, field_bytes).ok_or_else(|| {
-            let (expected, actual) = (2 * field_bytes, signature.len());
+            let expected = 2 * field_bytes;
+            let actual = signature.len();
             let message = format!("a raw {algorithm} signature has {expected} bytes, but this one has {actual}");
             Refusal::new(Reason::InvalidSignature, message)
         })

@@ -56,7 +56,8 @@ impl SubjectKey {
     /// Generates and wraps a key for a subject. This uses randomness, so `apply` must never call it.
     #[must_use]
     pub fn generate(kek: &[u8; 32], namespace: &NamespaceName, subject: SubjectHash) -> Self {
-        let (id, secret) = (KeyId(entropy::array()), entropy::secret::<32>());
+        let id = KeyId(entropy::array());
+        let secret = entropy::secret::<32>();
         Self { id, wrapped: wrap_secret(kek, entropy::array(), &aad(namespace, subject, id), secret.expose()) }
     }
 
@@ -102,7 +103,8 @@ mod tests {
 
     #[test]
     fn key_unwraps_only_for_its_subject() {
-        let (namespace, subject) = (NamespaceName::default_namespace(), SubjectHash([3; 16]));
+        let namespace = NamespaceName::default_namespace();
+        let subject = SubjectHash([3; 16]);
         let key = SubjectKey::generate(&KEK, &namespace, subject);
         assert_eq!(key.unwrap_material(&KEK, &namespace, subject).expect("unwraps").key_id(), key.id);
         assert!(key.unwrap_material(&[2; 32], &namespace, subject).is_err());

@@ -98,12 +98,14 @@ impl WrappedMaterial {
 impl KeyVersion {
     pub(crate) fn new(cause: RotationCause, material: WrappedMaterial, now: Time, revision: Revision) -> Self {
         let WrappedMaterial { wrapped, public, origin, check_value } = material;
-        let (state, activated) = (VersionState::Enabled, Some(now));
+        let state = VersionState::Enabled;
+        let activated = Some(now);
         Self { state, created: now, activated, cause, wrapped, public, origin, check_value, revision }
     }
 
     pub(crate) fn pre_active(material: WrappedMaterial, now: Time, revision: Revision) -> Self {
-        let (state, activated) = (VersionState::PreActive, None);
+        let state = VersionState::PreActive;
+        let activated = None;
         Self { state, activated, ..Self::new(RotationCause::Operator, material, now, revision) }
     }
 
@@ -144,7 +146,8 @@ impl KeyVersion {
         if self.state == state {
             return Ok(false);
         }
-        (self.state, self.revision) = (state, revision);
+        self.state = state;
+        self.revision = revision;
         Ok(true)
     }
 

@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn material_unwraps_only_in_matching_context() {
-        let (pay, other) = (ns("pay"), ns("other"));
+        let pay = ns("pay");
+        let other = ns("other");
         let context = MaterialWrapContext {
             namespace: &pay,
             key_id: KeyId([6; 16]),

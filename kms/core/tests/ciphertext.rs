@@ -196,11 +196,9 @@ fn streams_round_trip_regardless_of_chunking() {
 fn truncated_reordered_or_repeated_segments_fail() {
     let encrypted = encrypt_stream(&vec![7; 3 * SEGMENT_BYTES], usize::MAX);
     let (head, body) = encrypted.split_at(HEADER_BYTES);
-    let [a, b, c] = [
-        &body[..ENCRYPTED_SEGMENT_BYTES],
-        &body[ENCRYPTED_SEGMENT_BYTES..2 * ENCRYPTED_SEGMENT_BYTES],
-        &body[2 * ENCRYPTED_SEGMENT_BYTES..],
-    ];
+    let a = &body[..ENCRYPTED_SEGMENT_BYTES];
+    let b = &body[ENCRYPTED_SEGMENT_BYTES..2 * ENCRYPTED_SEGMENT_BYTES];
+    let c = &body[2 * ENCRYPTED_SEGMENT_BYTES..];
     assert_eq!(
         decrypt_stream(&[head, a, b, c].concat(), ENCRYPTED_SEGMENT_BYTES).expect("opens").len(),
         3 * SEGMENT_BYTES

@@ -27,7 +27,8 @@ fn new_key(rotation_period: Option<Millis>) -> Key {
 fn only_rsa_and_ml_dsa_are_slow() {
     for algorithm in Algorithm::ALL {
         let name = algorithm.as_str();
-        let (is_rsa, is_ml_dsa) = (name.contains("RSA"), name.contains("ML_DSA"));
+        let is_rsa = name.contains("RSA");
+        let is_ml_dsa = name.contains("ML_DSA");
         assert_eq!(algorithm.is_slow_to_generate(), is_rsa, "{name}");
         assert_eq!(algorithm.is_slow_to_use(), is_rsa || is_ml_dsa, "{name}");
     }

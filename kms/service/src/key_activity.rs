@@ -333,10 +333,8 @@ mod tests {
         }
         let mut rewrapped = event(Action::ReEncrypt, 7);
         rewrapped.detail = rewrapped.detail.count("source_version", 1).text("to", "namespaces/pay/keys/cards");
-        let (from, to) = (
-            VersionActivity::new(ActivityKind::Rewrap, 1, Time(7)),
-            VersionActivity::new(ActivityKind::Protect, 1, Time(7)),
-        );
+        let from = VersionActivity::new(ActivityKind::Rewrap, 1, Time(7));
+        let to = VersionActivity::new(ActivityKind::Protect, 1, Time(7));
         let both = [(KEY.to_owned(), 1, from), ("namespaces/pay/keys/cards".to_owned(), 3, to)];
         assert_eq!(collect_uses(&rewrapped), both);
         // The destination key was refused, not the source key.

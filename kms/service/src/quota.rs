@@ -193,7 +193,8 @@ impl Block {
             uses: block_size(block.uses, self.block_size.uses),
             bytes: block_size(block.bytes, self.block_size.bytes),
         };
-        (self.last_failure, self.shortfall) = (None, Usage::default());
+        self.last_failure = None;
+        self.shortfall = Usage::default();
     }
 
     fn fail(&mut self, refusal: Refusal, amount: Usage) {
@@ -254,9 +255,11 @@ impl QuotaCache {
         amount: Usage,
     ) -> Result<Consumed, QuotaError> {
         let LimitedVersion { namespace, name, key, version: (number, row) } = limited;
-        let (slot, limits) = (self.slot(state, key.id, number), key.usage_revision);
+        let slot = self.slot(state, key.id, number);
+        let limits = key.usage_revision;
         let fetch_request = || {
-            let (namespace, name) = (namespace.clone(), name.clone());
+            let namespace = namespace.clone();
+            let name = name.clone();
             FetchRequest { namespace, name, version: number, slot: Arc::clone(&slot) }
         };
         let mut consumed = Consumed::Immediately;
@@ -396,7 +399,8 @@ async fn request_block(
         state.check_usable(namespace)?;
         check_within_limit(&state, key, (*version, row), min_amount).map_err(map_limits_removed)?;
     }
-    let (namespace, name) = (namespace.clone(), name.clone());
+    let namespace = namespace.clone();
+    let name = name.clone();
     let command = Command::Usage(UsageCommand::Lease {
         node: unsealed.node,
         namespace,
@@ -528,14 +532,14 @@ mod tests {
     #[tokio::test]
     async fn waiters_fail_when_node_is_sealed() {
         let usage = UsagePolicy { usage_limit: UsageLimits { uses: Some(100), bytes: None }, ..UsagePolicy::default() };
-        let (settings, floors) = (
-            KeySettings { usage, ..KeySettings::default() },
-            MinPeriods { rotation: types::Millis::ZERO, waiting_period: types::Millis::ZERO },
-        );
-        let (material, at) = (WrappedMaterial::symmetric(vec![1]), ChangeStamp { now: Time(1), revision: OLD });
+        let settings = KeySettings { usage, ..KeySettings::default() };
+        let floors = MinPeriods { rotation: types::Millis::ZERO, waiting_period: types::Millis::ZERO };
+        let material = WrappedMaterial::symmetric(vec![1]);
+        let at = ChangeStamp { now: Time(1), revision: OLD };
         let created = Key::create(KeyId([1; 16]), Algorithm::Aes256Gcm, settings, floors, material, at);
         let (key, row) = created.expect("valid key");
-        let (namespace, name) = (NamespaceName::default_namespace(), KeyName::parse("orders").expect("valid name"));
+        let namespace = NamespaceName::default_namespace();
+        let name = KeyName::parse("orders").expect("valid name");
         let counted = LimitedVersion { namespace: &namespace, name: &name, key: &key, version: (1, &row) };
         let quotas = QuotaCache::new(UsageCounters::default());
         let fetches = quotas.fetches.lock().take().expect("a new cache has its receiver");

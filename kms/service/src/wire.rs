@@ -370,8 +370,8 @@ pub fn parse_key_settings(request: &wire::CreateKeyRequest) -> Result<KeySetting
 pub fn change(request: &wire::UpdateKeyRequest) -> Result<KeyChange, Refusal> {
     let mask = request.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
     let mut change = KeyChange { force: request.force, ..KeyChange::default() };
-    let (rotate_after, usage_limit) =
-        (parse_usage_limits(request.rotate_after.as_ref()), parse_usage_limits(request.usage_limit.as_ref()));
+    let rotate_after = parse_usage_limits(request.rotate_after.as_ref());
+    let usage_limit = parse_usage_limits(request.usage_limit.as_ref());
     for path in mask {
         match path.as_str() {
             "rotation_jitter" => {

@@ -149,7 +149,8 @@ impl<M: Machine> RaftHandle<M> {
             // itself, and reject log entries in the meantime.
             return Ok(());
         }
-        let (expires_at, trigger) = (Instant::now() + timeout, self.inner.raft.trigger());
+        let expires_at = Instant::now() + timeout;
+        let trigger = self.inner.raft.trigger();
         // openraft takes no commands while it waits for a hung disk.
         let sent = tokio::time::timeout_at(expires_at, trigger.transfer_leader(to.0)).await;
         sent.map_err(|_| ChangeError::NoQuorum)?.map_err(|error| ChangeError::Fatal(error.to_string()))?;

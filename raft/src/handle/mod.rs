@@ -149,7 +149,9 @@ impl<M: Machine> RaftHandle<M> {
             .await
             .map_err(|error| OpenError::Fatal(error.to_string()))?;
 
-        let (stop, weak_log, disk_writes) = (CancellationToken::new(), log.downgrade(), log.disk_writes());
+        let stop = CancellationToken::new();
+        let weak_log = log.downgrade();
+        let disk_writes = log.disk_writes();
         let (status, status_receiver) = watch::channel(Arc::new(Status::initial(config.node, Members::default())));
         // If either the peer server or the maintenance task fails, both stop. That closes the status channel, which the
         // owner of this handle watches.
@@ -293,7 +295,8 @@ impl<M: Machine> RaftHandle<M> {
         let read = linearizer.read_log_id();
         // A leader's read index is at or after the first entry of its term, so the entry at the read index has the
         // current term (Raft §6.4).
-        let (term, index) = (**read.committed_leader_id(), read.index());
+        let term = **read.committed_leader_id();
+        let index = read.index();
         self.await_applied(index, expires_at.saturating_duration_since(Instant::now())).await?;
         Ok(term)
     }
@@ -558,7 +561,8 @@ fn serve<M: Machine>(
         routes,
     } = peer_config;
     let admission = PeerAdmission::new(local_node, raft.metrics(), trust, authenticator);
-    let (snapshots, disk_monitor) = (snapshots.clone(), disk_monitor.clone());
+    let snapshots = snapshots.clone();
+    let disk_monitor = disk_monitor.clone();
     let service = PeerService {
         raft: raft.clone(),
         admission,

@@ -32,7 +32,8 @@ pub(super) async fn transfer_to_voter_with_space<M: Machine>(
 ) {
     let others = status.members.voters.iter().filter(|id| **id != status.node);
     let queries = others.filter_map(|id| {
-        let (lag, member) = (status.lag.get(id).copied().flatten()?, status.members.get(*id)?);
+        let lag = status.lag.get(id).copied().flatten()?;
+        let member = status.members.get(*id)?;
         (lag <= LAG_MAX).then_some(async move { has_disk_space(pool, *id, member).await.then_some((lag, *id)) })
     });
     let best = join_all(queries).await.into_iter().flatten().min();

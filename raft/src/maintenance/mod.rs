@@ -91,7 +91,8 @@ impl<M: Machine> Maintenance<M> {
     }
 
     async fn publish_changes(&self) {
-        let (mut server, mut metrics) = (self.raft.server_metrics(), self.raft.metrics());
+        let mut server = self.raft.server_metrics();
+        let mut metrics = self.raft.metrics();
         loop {
             self.publish();
             let next = Instant::now() + STATUS_INTERVAL;
@@ -184,7 +185,8 @@ impl<M: Machine> Maintenance<M> {
         let status = Arc::clone(&self.status.borrow());
         let is_transferring = transfer_task.as_ref().is_some_and(|attempt| !attempt.is_finished());
         if disk_space != DiskSpace::Sufficient && status.role == Role::Leader && !is_transferring {
-            let (raft, pool) = (self.raft.clone(), self.pool.clone());
+            let raft = self.raft.clone();
+            let pool = self.pool.clone();
             *transfer_task =
                 Some(tokio::spawn(async move { transfer_to_voter_with_space(&raft, &pool, &status).await }));
         }
@@ -219,7 +221,8 @@ impl<M: Machine> Maintenance<M> {
             return;
         }
         // Reset the counters even if the snapshot fails, to avoid constant retries on a full disk.
-        (growth.baseline_bytes, growth.last_snapshot_at) = (appended, Instant::now());
+        growth.baseline_bytes = appended;
+        growth.last_snapshot_at = Instant::now();
         if let Err(error) = self.raft.trigger().snapshot().await {
             tracing::debug!(%error, "failed to trigger a snapshot");
         }
@@ -247,7 +250,8 @@ impl<M: Machine> Maintenance<M> {
         if !self.erasure.is_pending() {
             return;
         }
-        let (snapshots, disk_monitor) = (self.snapshots.clone(), self.disk_monitor.clone());
+        let snapshots = self.snapshots.clone();
+        let disk_monitor = self.disk_monitor.clone();
         let missing_bytes = blocking(move || {
             snapshots.shrink_obsolete(true)?;
             disk_monitor.refresh()?;
@@ -277,7 +281,8 @@ impl<M: Machine> Maintenance<M> {
 
     /// Frees the next part of the obsolete snapshot, or all of it if disk space is low.
     async fn shrink_obsolete_snapshot(&self) {
-        let (snapshots, is_urgent) = (self.snapshots.clone(), self.disk_monitor.disk_space() != DiskSpace::Sufficient);
+        let snapshots = self.snapshots.clone();
+        let is_urgent = self.disk_monitor.disk_space() != DiskSpace::Sufficient;
         if snapshots.has_obsolete()
             && let Err(error) = blocking(move || snapshots.shrink_obsolete(is_urgent)).await
         {

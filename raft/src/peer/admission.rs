@@ -171,7 +171,9 @@ mod tests {
 
     #[test]
     fn request_for_other_node_or_cluster_is_refused() {
-        let (cluster, one, two) = (ClusterId([1; 16]), NodeId(1), NodeId(2));
+        let cluster = ClusterId([1; 16]);
+        let one = NodeId(1);
+        let two = NodeId(2);
         let check = |headers: PeerHeaders| {
             let mut headers = headers;
             headers

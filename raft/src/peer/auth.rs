@@ -52,7 +52,8 @@ impl Service<Request<Body>> for AuthenticatedChannel {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         insert_proof(request.headers_mut(), &*self.authenticator, self.to);
-        let (authenticator, to) = (Arc::clone(&self.authenticator), self.to);
+        let authenticator = Arc::clone(&self.authenticator);
+        let to = self.to;
         let response_future = self.channel.call(request);
         Box::pin(async move {
             let response = response_future.await?;

@@ -119,7 +119,8 @@ impl Network {
 /// Completes when no part has been sent for `timeout`, or when the peer has not responded for
 /// [`INSTALL_TIMEOUT_FACTOR`] times as long after the last part.
 async fn wait_for_stall(progress: &TransferProgress, timeout: Duration) {
-    let (mut last_count, mut idle_periods) = (0, 0);
+    let mut last_count = 0;
+    let mut idle_periods = 0;
     loop {
         tokio::time::sleep(timeout).await;
         let count = progress.parts_sent.load(Ordering::Relaxed);

@@ -43,7 +43,8 @@ pub async fn serve_peers(
 ) -> Result<(), tonic::transport::Error> {
     let closing = CancellationToken::new();
     let (ready, incoming) = mpsc::channel(16);
-    let (tls, sessions) = (TlsAcceptor::from(tls), SessionRegistry::default());
+    let tls = TlsAcceptor::from(tls);
+    let sessions = SessionRegistry::default();
     let acceptor = Acceptor { tls, spki_hasher, closing: closing.clone(), ready, sessions, handshake_runtime };
     let accept_loop = acceptor.run(&listener);
     let server = tonic::transport::Server::builder()

@@ -65,7 +65,8 @@ pub(crate) struct PeerChannels {
 impl ConnectionPool {
     /// Creates a pool whose connections run on the current runtime.
     pub(crate) fn new(local_node: LocalNode, client_tls: ClientTls, authenticator: Arc<dyn PeerAuthenticator>) -> Self {
-        let (channels, runtime) = (Mutex::default(), tokio::runtime::Handle::current());
+        let channels = Mutex::default();
+        let runtime = tokio::runtime::Handle::current();
         let addresses = PeerAddresses::default();
         Self { shared: Arc::new(Shared { local_node, runtime, client_tls, authenticator, channels, addresses }) }
     }
@@ -100,12 +101,14 @@ impl ConnectionPool {
 
     fn channel(&self, id: NodeId, member: &Member, (stream_window, connection_window): Windows) -> Channel {
         let tls = Arc::clone(&self.shared.client_tls);
-        let (member, addresses) = (member.clone(), self.shared.addresses.clone());
+        let member = member.clone();
+        let addresses = self.shared.addresses.clone();
         let connector = tower::service_fn(move |_| {
             // Look up the address for each connection, because openraft keeps using the same channel after a peer's
             // address changes.
             let address = addresses.get(id).unwrap_or_else(|| member.address.clone());
-            let (tls, member) = (Arc::clone(&tls), Member { address, spki: member.spki });
+            let tls = Arc::clone(&tls);
+            let member = Member { address, spki: member.spki };
             async move {
                 let tls = tls(id, &member);
                 // Connect in a separate task. The channel only polls this future while a request is waiting, and

@@ -55,7 +55,8 @@ impl<M: Machine> wire::peer_service_server::PeerService for PeerService<M> {
         request: Request<Streaming<wire::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let from = self.admission.admit(&request)?;
-        let (disk_monitor, full) = (self.disk_monitor.clone(), Arc::new(AtomicBool::new(false)));
+        let disk_monitor = self.disk_monitor.clone();
+        let full = Arc::new(AtomicBool::new(false));
         let is_full = Arc::clone(&full);
         // An invalid request or a broken connection ends the stream. Earlier requests are still processed.
         let requests = request.into_inner().map(move |request| {

@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn duplicate_key_is_reported_until_session_drops() {
-        let (sessions, key) = (SessionRegistry::default(), SpkiHash([1; 32]));
+        let sessions = SessionRegistry::default();
+        let key = SpkiHash([1; 32]);
         let first = sessions.register(key);
         let other = sessions.register(SpkiHash([2; 32]));
         assert!(!first.has_duplicate() && !other.has_duplicate());

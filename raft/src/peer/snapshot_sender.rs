@@ -111,7 +111,8 @@ async fn open_at_resume_point(
     file: &SnapshotFile,
     resume_point: ResumePoint,
 ) -> io::Result<ChunkSource> {
-    let (snapshots, file) = (snapshots.clone(), file.clone());
+    let snapshots = snapshots.clone();
+    let file = file.clone();
     blocking(move || {
         let open = || {
             io::Result::Ok(ChunkSource { reader: snapshots.reader(&file)?, summary: ChunkSummaryBuilder::default() })

@@ -27,7 +27,8 @@ impl DedicatedRuntime {
     pub(crate) fn start(name: &str) -> io::Result<Self> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).thread_name(name).enable_all().build()?;
-        let (handle, runtime) = (runtime.handle().clone(), RuntimeGuard(Some(runtime)));
+        let handle = runtime.handle().clone();
+        let runtime = RuntimeGuard(Some(runtime));
         let shutdown = CancellationToken::new();
         let end = shutdown.clone();
         tokio::spawn(async move {

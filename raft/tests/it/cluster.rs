@@ -45,7 +45,8 @@ async fn failover_keeps_acknowledged_entries() {
 async fn full_restart_replays_log() {
     let (nodes, known_keys, handles) = start_three_voters().await;
     propose_lines(&handles[0], "line", 30).await;
-    let (before, term) = (lines(&handles[0]), handles[0].status().term);
+    let before = lines(&handles[0]);
+    let term = handles[0].status().term;
     for handle in &handles {
         handle.shutdown().await;
     }
@@ -151,7 +152,8 @@ async fn transfers_leadership_and_removes_nodes() {
 /// Starts a leader and a caught-up learner that the leader reaches through a proxy.
 async fn leader_and_learner(nodes: &[TestNode; 2]) -> (RaftHandle<LineMachine>, RaftHandle<LineMachine>, Proxy) {
     let known_keys = KnownKeys::from_nodes(nodes);
-    let (leader, learner) = (nodes[0].open(&known_keys).await, nodes[1].open(&known_keys).await);
+    let leader = nodes[0].open(&known_keys).await;
+    let learner = nodes[1].open(&known_keys).await;
     learner.set_elections_enabled(false);
     leader.initialize(nodes[0].member(), TIMEOUT).await.unwrap();
     wait_until_leader(&leader).await;

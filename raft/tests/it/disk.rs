@@ -121,7 +121,8 @@ async fn log_with_lost_entries_is_rejected() {
     drop(handle);
 
     // Truncate the log below the watermark.
-    let (path, original) = (last_wal_file(&node), fs::read(last_wal_file(&node)).unwrap());
+    let path = last_wal_file(&node);
+    let original = fs::read(last_wal_file(&node)).unwrap();
     fs::write(&path, &original[..original.len() * 2 / 3]).unwrap();
     let error = reopen(&node).await.unwrap_err();
     assert!(matches!(&error, OpenError::Corrupt { .. }), "{error}");

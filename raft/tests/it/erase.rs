@@ -50,7 +50,8 @@ impl Machine for LastPayloadMachine {
     }
 
     fn read_snapshot(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        let (mut count, mut last) = ([0; 8], Vec::new());
+        let mut count = [0; 8];
+        let mut last = Vec::new();
         input.read_exact(&mut count)?;
         input.read_to_end(&mut last)?;
         self.0 = Arc::new((u64::from_be_bytes(count), last));
@@ -106,7 +107,8 @@ async fn erasure_removes_data_from_all_files() {
     handle.trigger_snapshot(TIMEOUT).await.unwrap();
     let upto = propose(&handle, b"the secret is gone from the state").await;
     // The secret is in the log and in a snapshot. Also put it in a quarantined snapshot.
-    let (log, snapshots) = (node.log_dir(), node.config().dir.join("snapshots"));
+    let log = node.log_dir();
+    let snapshots = node.config().dir.join("snapshots");
     assert!(!files_with_secret(&log).is_empty() && !files_with_secret(&snapshots).is_empty());
     // A snapshot of this size is normally removed over many seconds.
     std::fs::File::options().write(true).open(&node.snapshots()[0]).unwrap().set_len(128 << 20).unwrap();

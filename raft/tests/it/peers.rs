@@ -19,7 +19,8 @@ async fn dial(
     from: &TestNode,
     to: &TestNode,
 ) -> Result<PeerServiceClient<tonic::transport::Channel>, tonic::transport::Error> {
-    let (tls, address) = (from.credentials.client_config(to.credentials.spki), to.listener.local_addr().unwrap());
+    let tls = from.credentials.client_config(to.credentials.spki);
+    let address = to.listener.local_addr().unwrap();
     let connector = tower::service_fn(move |_| {
         let tls = Arc::clone(&tls);
         async move {
@@ -63,7 +64,9 @@ async fn expect_refusal(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_require_matching_cluster_id_and_key() {
-    let (node, peer, unknown_node) = (TestNode::new(1).await, TestNode::new(2).await, TestNode::new(3).await);
+    let node = TestNode::new(1).await;
+    let peer = TestNode::new(2).await;
+    let unknown_node = TestNode::new(3).await;
     let handle = node.open(&KnownKeys::from_nodes([&node, &peer])).await;
 
     // An unknown key fails the TLS handshake.
@@ -90,7 +93,8 @@ async fn requests_require_matching_cluster_id_and_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_of_other_cluster_receives_no_entries() {
-    let (node, mut other) = (TestNode::new(1).await, TestNode::new(2).await);
+    let node = TestNode::new(1).await;
+    let mut other = TestNode::new(2).await;
     other.cluster = ClusterId([9; 16]);
     let known_keys = KnownKeys::from_nodes([&node, &other]);
     let leader = node.open(&known_keys).await;
@@ -143,7 +147,8 @@ async fn extra_services_share_port_and_see_peer_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_handshake_blocks_neither_peers_nor_shutdown() {
     use tokio::io::AsyncReadExt;
-    let (node, peer) = (TestNode::new(1).await, TestNode::new(2).await);
+    let node = TestNode::new(1).await;
+    let peer = TestNode::new(2).await;
     let handle = node.open(&KnownKeys::from_nodes([&node, &peer])).await;
     let mut idle_connection = tokio::net::TcpStream::connect(node.listener.local_addr().unwrap()).await.unwrap();
     let mut client = dial(&peer, &node).await.unwrap();
@@ -167,7 +172,8 @@ async fn handshake_may_outlast_election_timeout() {
     let known_keys = KnownKeys::from_nodes(&nodes);
     let proxy = Proxy::start(nodes[0].listener.local_addr().unwrap()).await;
     proxy.set_delay(2 * nodes[0].config().election_timeout_min);
-    let (leader, learner) = (nodes[0].open(&known_keys).await, nodes[1].open(&known_keys).await);
+    let leader = nodes[0].open(&known_keys).await;
+    let learner = nodes[1].open(&known_keys).await;
     let member = Member { address: proxy.address.to_string(), ..nodes[0].member() };
     leader.initialize(member, TIMEOUT).await.unwrap();
     wait_until_leader(&leader).await;
@@ -195,7 +201,10 @@ async fn stolen_node_key_cannot_send_raft_rpcs() {
         let ballot = Some(wire::Ballot { term: before.term + 1, node: 2, committed: true });
         let vote = wire::VoteRequest { ballot, last_log_id: None, leadership_transfer: true };
         let append = wire::AppendRequest { ballot, ..Default::default() };
-        let (append, cluster, from, to) = (futures::stream::iter([append]), crate::common::CLUSTER, 2, 1);
+        let append = futures::stream::iter([append]);
+        let cluster = crate::common::CLUSTER;
+        let from = 2;
+        let to = 1;
         let results = [
             attacker.vote(request_with_headers(vote, cluster, from, to, proof)).await.map(drop),
             attacker.pre_vote(request_with_headers(vote, cluster, from, to, proof)).await.map(drop),

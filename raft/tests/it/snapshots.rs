@@ -100,7 +100,8 @@ async fn interrupted_transfer_resumes() {
     let proxy = Proxy::start(nodes[1].listener.local_addr().unwrap()).await;
     interrupt_transfer(&leader, &nodes[1], &proxy, total_bytes).await;
 
-    let (before, received_bytes) = (proxy.forwarded(), received_bytes(&nodes[1]));
+    let before = proxy.forwarded();
+    let received_bytes = received_bytes(&nodes[1]);
     proxy.heal();
     learner.await_applied(leader.status().last_log.unwrap(), TIMEOUT).await.unwrap();
     assert_eq!(learner.state().state, leader.state().state);

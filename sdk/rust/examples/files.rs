@@ -18,7 +18,8 @@ async fn main() -> Result<(), BoxError> {
     let dir = std::env::var("CHANCERY_CREDENTIALS")?;
     let config = Config::from_credentials_dir(&dir, &|| Err("this example cannot prompt for a passphrase".to_owned()))?;
     let client = Client::connect(config).await?;
-    let (key, file) = (std::env::args().nth(1), std::env::args().nth(2));
+    let key = std::env::args().nth(1);
+    let file = std::env::args().nth(2);
     run(client, &key.ok_or("usage: files KEY FILE")?, Path::new(&file.ok_or("usage: files KEY FILE")?)).await
 }
 

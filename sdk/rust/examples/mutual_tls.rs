@@ -55,7 +55,8 @@ async fn serve(
             }
             accepted = listener.accept() => accepted?.0,
         };
-        let (svid, caller) = (Arc::clone(&svid), caller.clone());
+        let svid = Arc::clone(&svid);
+        let caller = caller.clone();
         // Use one task per connection, so that a slow client does not block others.
         tokio::spawn(async move {
             if let Err(error) = greet(&svid, &caller, tcp).await {

@@ -37,8 +37,8 @@ pub async fn connect(agent: &str, nodes: &str, cluster_key: &str) -> Result<Clie
 pub async fn run(client: Client, key: &str) -> Result<(), BoxError> {
     let namespace =
         key.split('/').nth(1).ok_or("expected a full key name, for example namespaces/default/keys/orders")?;
-    let (keys, associated_data) =
-        (KmsKeyProvider::new(client, key.to_owned()), AssociatedData::new(namespace, [("table", "invoices")])?);
+    let keys = KmsKeyProvider::new(client, key.to_owned());
+    let associated_data = AssociatedData::new(namespace, [("table", "invoices")])?;
     let ciphertext = encrypt_value(&keys, &associated_data, b"42.00 EUR").await?;
     println!("{}", String::from_utf8_lossy(decrypt_value(&keys, &associated_data, &ciphertext).await?.expose()));
     Ok(())

@@ -54,7 +54,10 @@ pub(crate) async fn fetch_from_any(
     last_known: Option<&TrustDocument>,
     attempt_timeout: Duration,
 ) -> Result<FetchOutcome, Error> {
-    let (mut failures, mut sealed_count, mut any_reachable, mut trust_error) = (Vec::new(), 0, false, None);
+    let mut failures = Vec::new();
+    let mut sealed_count = 0;
+    let mut any_reachable = false;
+    let mut trust_error = None;
     let mut refusal = None;
     // The request needs no credential, and with a key in ssh-agent each connection could ask its user for a touch.
     let anonymous = config.credentials.is_in_ssh_agent().then(Credentials::anonymous);

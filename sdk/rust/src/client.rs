@@ -520,7 +520,8 @@ impl Client {
         if let Some(resume_at) = resume_at.filter(|_| !is_too_late) {
             sleep_until(resume_at).await;
         }
-        let (index, count) = (self.preferred.load(Ordering::Relaxed), self.nodes.len());
+        let index = self.preferred.load(Ordering::Relaxed);
+        let count = self.nodes.len();
         let node = self.nodes.get(index).ok_or_else(|| retry.take_error())?;
         if is_too_late {
             if retry.failures.is_empty() {
@@ -528,7 +529,8 @@ impl Client {
             }
             return Err(retry.take_error());
         }
-        let (started, time_limit) = (Instant::now(), attempt_timeout(retry.deadline, 1, hedging));
+        let started = Instant::now();
+        let time_limit = attempt_timeout(retry.deadline, 1, hedging);
         let Err(decision) = self.attempt_on(node, attempt, headers.clone(), time_limit).await else {
             self.backoff.lock().record_success();
             return Ok(Some(&node.address));
@@ -570,10 +572,13 @@ impl Client {
         retry: &mut RetryState,
     ) -> Result<Option<&Address>, Error> {
         let count = self.nodes.len();
-        let (mut sealed_count, mut uninitialized, mut final_error) = (0, Vec::new(), None);
+        let mut sealed_count = 0;
+        let mut uninitialized = Vec::new();
+        let mut final_error = None;
         let mut is_rate_limited = false;
         retry.failures.clear();
-        let (deadline, is_first_round) = (retry.deadline, retry.round == 0);
+        let deadline = retry.deadline;
+        let is_first_round = retry.round == 0;
         // A slow attempt may be waiting for a touch of the key, and another node would ask for a second one.
         let may_wait_for_user = self.shared.config.credentials.is_in_ssh_agent();
         let shares = if may_wait_for_user { 1 } else { count };
@@ -583,12 +588,14 @@ impl Client {
             let preferred = self.preferred.load(Ordering::Relaxed);
             let index = next_untried(preferred, count, &tried)?;
             tried.push(index);
-            let (node, mut headers) = (self.nodes.get(index)?, headers.clone());
+            let node = self.nodes.get(index)?;
+            let mut headers = headers.clone();
             if is_first_round && tried.len() < count {
                 headers.insert(FAILOVER_HEADER, MetadataValue::from_static("1"));
             }
             Some(async move {
-                let (started, time_limit) = (Instant::now(), attempt_timeout(deadline, shares, hedging));
+                let started = Instant::now();
+                let time_limit = attempt_timeout(deadline, shares, hedging);
                 let result = self.attempt_on(node, attempt, headers, time_limit).await;
                 ((index, preferred, node), started.elapsed(), result)
             })
@@ -704,7 +711,8 @@ impl NodeConnection {
         if !Arc::ptr_eq(channel_cert, &current_cert)
             && let Ok(renewed) = tls::channel(self.connector.clone())
         {
-            (*channel, *channel_cert) = (renewed, current_cert);
+            *channel = renewed;
+            *channel_cert = current_cert;
         }
         channel.clone()
     }

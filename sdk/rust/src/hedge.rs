@@ -153,7 +153,8 @@ mod tests {
         policy: Option<&HedgePolicy>,
         nodes: &[(Duration, bool)],
     ) -> (Option<usize>, Vec<usize>, Duration) {
-        let (order, started) = (Mutex::new(Vec::new()), Instant::now());
+        let order = Mutex::new(Vec::new());
+        let started = Instant::now();
         let attempts = nodes.iter().enumerate().map(|(index, (latency, succeeds))| {
             let order = &order;
             async move {

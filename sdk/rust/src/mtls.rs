@@ -136,8 +136,8 @@ mod tests {
 
     impl TestCa {
         fn new() -> Self {
-            let (domain, signer) =
-                (TrustDomain::parse("test.chancery").expect("valid trust domain"), P256Signer::generate());
+            let domain = TrustDomain::parse("test.chancery").expect("valid trust domain");
+            let signer = P256Signer::generate();
             let linted =
                 ca::generate_authority(NodeId(1), &domain, &signer, serial(), clock::now()).expect("generates");
             let jwt_key = P256Signer::generate().public_point();
@@ -231,7 +231,8 @@ mod tests {
 
     #[tokio::test]
     async fn expected_id_from_untrusted_ca_is_rejected() {
-        let (ours, theirs) = (TestCa::new(), TestCa::new());
+        let ours = TestCa::new();
+        let theirs = TestCa::new();
         let (client_side, server_side) = handshake((theirs.svid("front"), "back"), (ours.svid("back"), "front")).await;
         assert!(client_side.is_err() && server_side.is_err());
     }

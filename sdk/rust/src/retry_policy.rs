@@ -215,7 +215,8 @@ mod tests {
             let error = |reason| Error::from_status(&refusal(Code::Unavailable, reason));
             most_informative(older.map(error), newer.map(error)).and_then(|error| error.reason())
         };
-        let (committed, other) = (Some(Reason::PropagationPending), Some(Reason::NoQuorum));
+        let committed = Some(Reason::PropagationPending);
+        let other = Some(Reason::NoQuorum);
         assert_eq!(
             (reported(committed, other), reported(committed, None), reported(other, committed)),
             (committed, committed, committed)

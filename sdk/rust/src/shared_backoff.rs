@@ -140,7 +140,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_failures_count_as_one() {
-        let (mut backoff, started) = (SharedBackoff::default(), Instant::now());
+        let mut backoff = SharedBackoff::default();
+        let started = Instant::now();
         for _ in 0..SLOW_FAILURES_MAX {
             assert!(!backoff.record_failure(Failure::Slow, started, SECOND));
         }

@@ -193,7 +193,8 @@ mod tests {
         let cert = |not_after| {
             ca::self_signed(&P256Signer::generate(), "x", Time(0), Time(not_after)).expect("create certificate")
         };
-        let (leaf, authority) = (cert(60_000), cert(90_000));
+        let leaf = cert(60_000);
+        let authority = cert(90_000);
         let wire = X509svid {
             spiffe_id: "spiffe://td/ns/a/b".to_owned(),
             x509_svid: [&leaf[..], &authority].concat(),

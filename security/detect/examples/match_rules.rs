@@ -18,7 +18,8 @@ struct Request {
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let request: Request = serde_json::from_reader(std::io::stdin().lock())?;
-    let (name, mut matches) = (RuleName::parse("test")?, BTreeMap::<String, Vec<usize>>::new());
+    let name = RuleName::parse("test")?;
+    let mut matches = BTreeMap::<String, Vec<usize>>::new();
     for (label, text) in request.rules {
         let mut detector = Detector::default();
         let errors = detector.configure(Config { rules: [(name.clone(), text)].into(), ..Config::default() });

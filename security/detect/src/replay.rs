@@ -44,7 +44,9 @@ impl<O: ReplayOutput> Replay<O> {
         mut output: O,
     ) -> (Self, Vec<(RuleName, RuleError)>) {
         windows.iter().for_each(|(name, window)| output.window(name, window));
-        let (detector, newest, advanced) = (Detector::default(), Time::EPOCH, Time::EPOCH);
+        let detector = Detector::default();
+        let newest = Time::EPOCH;
+        let advanced = Time::EPOCH;
         let mut replay = Self { detector, config, windows, newest, advanced, output };
         let errors = replay.configure();
         (replay, errors)
@@ -185,7 +187,8 @@ mod tests {
             replay.push(&Event { id: format!("{log}/{second}"), ..event });
             use_canary(&mut replay, second + 100);
         };
-        let (create, delete) = (Action::CreateWindow.as_str(), Action::DeleteWindow.as_str());
+        let create = Action::CreateWindow.as_str();
+        let delete = Action::DeleteWindow.as_str();
         change("node-1", 0, create, json!({}));
         change("cluster", 1_000, create, json!({}));
         change("cluster", 1_200, delete, json!({}));

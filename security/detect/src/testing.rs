@@ -46,7 +46,8 @@ pub(crate) fn sketch_of(items: impl IntoIterator<Item = u64>) -> String {
 /// Runs a new detector over the events, and returns its alerts without those of the learned baselines, and without
 /// those that only update a total.
 pub(crate) fn alerts(config: Config, events: impl IntoIterator<Item = Event>) -> Vec<Alert> {
-    let (mut detector, mut alerts) = (Detector::default(), Vec::new());
+    let mut detector = Detector::default();
+    let mut alerts = Vec::new();
     assert_eq!(detector.configure(config), []);
     for event in events {
         detector.observe(&event, &mut alerts);

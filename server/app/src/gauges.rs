@@ -57,7 +57,8 @@ pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
         expiries.extend(node.certificates.expiries());
         expiries.extend(state_expiries(&state, unsealed.node, effective_time(&state)));
     } else {
-        let (leader, lease) = (&node.metrics.leader, &node.metrics.lease);
+        let leader = &node.metrics.leader;
+        let lease = &node.metrics.lease;
         for gauge in [leader, lease, &health.has_leader, &health.replication_lag, &health.external_sync_stopped] {
             gauge.set(0);
         }
@@ -67,7 +68,8 @@ pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
 }
 
 fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView) {
-    let (health, status) = (&metrics.health, unsealed.raft.status());
+    let health = &metrics.health;
+    let status = unsealed.raft.status();
     let leader = unsealed.active_leader();
     metrics.leader.set(i64::from(unsealed.is_leader() && leader.is_some()));
     set_gauge(&metrics.applied, status.applied.unwrap_or(0));

@@ -43,7 +43,8 @@ pub(crate) async fn run(node: &Node, drain: CancellationToken, stop: Cancellatio
     let after_drain_period = async {
         drain.cancelled().await;
         // A drain by command counts toward the period.
-        let (since, period) = (node.drain.start_final(), drain_period(node));
+        let since = node.drain.start_final();
+        let period = drain_period(node);
         match period.saturating_sub(since.elapsed()) {
             Duration::ZERO => tracing::info!("stopping"),
             remaining => {

@@ -17,7 +17,8 @@ const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run(node: Arc<Node>) {
     let (Some(config), Some(tracer)) = (&node.config.tracing, &node.tracer) else { return };
     let start = request_start(&node.api_address);
-    let (mut exporter, mut is_failing) = (None, false);
+    let mut exporter = None;
+    let mut is_failing = false;
     while node.stop.run_until_cancelled(tokio::time::sleep(EXPORT_INTERVAL)).await.is_some() {
         let spans: Vec<_> = tracer.take().iter().map(encode).collect();
         if spans.is_empty() {

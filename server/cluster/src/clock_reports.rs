@@ -12,7 +12,8 @@ use types::{Reason, Refusal};
 /// Returns `PreconditionFailed` if the two differ by more than `CLOCK_AGREEMENT_PERIOD`.
 pub(crate) fn check_current(state: &State) -> Result<(), Refusal> {
     let Some(offset) = state.clock_offset() else { return Ok(()) };
-    let (reported, own) = (offset.wall_at(state.time()), clock::wall());
+    let reported = offset.wall_at(state.time());
+    let own = clock::wall();
     if ClockOffset::between(own, reported).is_none_or(|difference| difference.size() <= CLOCK_AGREEMENT_PERIOD) {
         return Ok(());
     }

@@ -59,7 +59,8 @@ impl CloneDetector {
         let mut clones = BTreeMap::new();
         for (position, ((node, _), one)) in instances.iter().enumerate() {
             for (_, other) in instances.iter().skip(position + 1).take_while(|((id, _), _)| id == node) {
-                let (start, end) = (one.first_heard.max(other.first_heard), one.last_heard.min(other.last_heard));
+                let start = one.first_heard.max(other.first_heard);
+                let end = one.last_heard.min(other.last_heard);
                 if end.saturating_duration_since(start) >= OVERLAP_MIN {
                     clones.insert(*node, vec![one.peer_address.clone(), other.peer_address.clone()]);
                 }
@@ -94,7 +95,8 @@ mod tests {
             ("a stopped clone", &[(0, 2, 7), (1, 2, 8), (3, 2, 8), (5, 2, 7), (34, 2, 7)], false),
         ];
         for (name, messages, expected) in cases {
-            let (detector, start) = (CloneDetector::default(), Instant::now());
+            let detector = CloneDetector::default();
+            let start = Instant::now();
             let mut now = start;
             for &(second, node, instance) in messages {
                 now = start + Duration::from_secs(second);

@@ -154,10 +154,13 @@ mod tests {
 
     #[test]
     fn proof_is_bound_to_root_key_and_transfer() {
-        let (active, other) = (Root::generate(1).expect("locks"), Root::generate(1).expect("locks"));
-        let (cluster, id) = (ClusterId([1; 16]), other.id);
+        let active = Root::generate(1).expect("locks");
+        let other = Root::generate(1).expect("locks");
+        let cluster = ClusterId([1; 16]);
+        let id = other.id;
         let transfer = |to, epoch, recipient| StagedKeyTransfer { cluster, to: NodeId(to), epoch, id, recipient };
-        let (own_key, attacker_key) = ([7; 32], [8; 32]);
+        let own_key = [7; 32];
+        let attacker_key = [8; 32];
         let proof = transfer(2, 3, &own_key).proof(&active);
         assert!(transfer(2, 3, &own_key).verify_proof(&active, &proof));
         assert!(!transfer(2, 3, &own_key).verify_proof(&other, &proof));
@@ -185,9 +188,10 @@ mod tests {
 
     #[test]
     fn decryption_requires_matching_recipient_and_context() {
-        let (root, other) = (Root::generate(2).expect("locks"), Root::generate(2).expect("locks"));
-        let (receiver, attacker) =
-            (TransferRecipient::generate().expect("generates"), TransferRecipient::generate().expect("generates"));
+        let root = Root::generate(2).expect("locks");
+        let other = Root::generate(2).expect("locks");
+        let receiver = TransferRecipient::generate().expect("generates");
+        let attacker = TransferRecipient::generate().expect("generates");
         let cluster = ClusterId([1; 16]);
         let ciphertext = encrypt_root_key(cluster, &root, receiver.public()).expect("seals");
         assert_eq!(

@@ -195,9 +195,9 @@ pub fn update_peer_address(unsealed: &UnsealedNode, id: NodeId, address: &str) {
     if !is_host_and_port(address) {
         return;
     }
+    let state = unsealed.state();
     // A node and its clone would take turns, so keep to the address that the cluster has recorded.
-    let (state, is_cloned) =
-        (unsealed.state(), unsealed.local::<CloneDetector>().clones(Instant::now()).contains_key(&id));
+    let is_cloned = unsealed.local::<CloneDetector>().clones(Instant::now()).contains_key(&id);
     let address = state.node(id).filter(|_| is_cloned).map_or(address, |row| row.info.peer_address.as_str());
     if let Some(old) = unsealed.raft.peer_addresses().set(id, address.to_owned()).filter(|old| old != address) {
         tracing::info!(node = %id, %old, new = %address, "a node announced a new peer address");

@@ -78,7 +78,8 @@ impl PreparedBackup {
     /// # Errors
     /// Fails if writing to `out` fails or the audit log cannot be read, for example because it was pruned meanwhile.
     pub(crate) fn write(&self, out: &mut impl Write) -> io::Result<WrittenBackup> {
-        let (handle, end) = (Handle::current(), self.state.cluster_audit_head().size);
+        let handle = Handle::current();
+        let end = self.state.cluster_audit_head().size;
         let Self { unsealed, state, manifest, recipients, signer, roots, probes, .. } = self;
         let content = BackupContent { manifest, recipients, signer, roots, probes, state };
         write(out, &content, &mut |write_leaf| {

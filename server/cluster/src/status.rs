@@ -17,7 +17,8 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
     // Low disk space makes a node unhealthy but leaves `/readyz` alone: the node still decrypts, and a load balancer
     // would otherwise drop every node when all disks fill at the same rate.
     let not_ready = node.check_ready().and_then(|()| node.unsealed()?.check_disk_space()).err();
-    let (ready, not_ready_reason) = (not_ready.is_none(), not_ready.map(|cause| cause.message).unwrap_or_default());
+    let ready = not_ready.is_none();
+    let not_ready_reason = not_ready.map(|cause| cause.message).unwrap_or_default();
     match node.phase() {
         Phase::Unsealed(unsealed) => {
             let status = unsealed.raft.status();
@@ -77,9 +78,10 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
 
 /// Builds this node's report: its clock, audit log head, API address and supported features.
 pub(crate) fn build_node_report(node: &Node, unsealed: &UnsealedNode) -> (NodeReport, ClockSample) {
+    let (sample, steady) = unsealed.clocks_to_report();
     // Read the clock first, so that the audit log head covers every request served up to that time, except
     // those whose sync is deferred. A caller that needs those too calls `sync_audit` first.
-    let ((sample, steady), head) = (unsealed.clocks_to_report(), unsealed.audit_head());
+    let head = unsealed.audit_head();
     let report = NodeReport {
         node: unsealed.node,
         clock: sample.wall,

@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn both_epochs_decrypt_until_older_is_removed() {
-        let (old, new) = (Root::generate(1).expect("locks"), Root::generate(2).expect("locks"));
+        let old = Root::generate(1).expect("locks");
+        let new = Root::generate(2).expect("locks");
         let running = envelope(&old, 1);
         let before = running.encrypt(FileKind::Log, b"place", b"before");
         assert_eq!(running.set_write_epoch(2), Err(NoSuchEpoch(2)));
@@ -290,7 +291,8 @@ mod tests {
     #[test]
     fn no_two_records_share_key_and_nonce() {
         let root = Root::generate(1).expect("locks");
-        let (first, second) = (envelope(&root, 1), envelope(&root, 1));
+        let first = envelope(&root, 1);
+        let second = envelope(&root, 1);
         let salt = |cipher: &StorageCipher| cipher.writer.read().salt;
         assert_ne!(salt(&first), salt(&second));
         let a = first.encrypt(FileKind::Log, b"", b"same");

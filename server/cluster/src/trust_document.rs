@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn replaced_keys_sign_only_until_the_recovery_is_finished() {
-        let (pin, refused) = (|number: u8| Some(ca::spki_hash(&[number])), Err(Reason::PreconditionFailed));
+        let pin = |number: u8| Some(ca::spki_hash(&[number]));
+        let refused = Err(Reason::PreconditionFailed);
         assert_eq!(select(&[false, true, true], pin(0)), refused);
         assert_eq!(select(&[false, true, true], pin(2)), Ok(Some(2)));
         assert_eq!(select(&[false, true, true], pin(3)), Ok(None));

@@ -95,7 +95,8 @@ mod tests {
         const ATTEMPT: Duration = Duration::from_millis(200);
         let queue = Arc::new(UnsealQueue::default());
         for (host, port) in (1..=4).flat_map(|host| (1..=50).map(move |port| (host, port))) {
-            let (queue, address) = (Arc::clone(&queue), Some(SocketAddr::from(([10, 0, 0, host], port))));
+            let queue = Arc::clone(&queue);
+            let address = Some(SocketAddr::from(([10, 0, 0, host], port)));
             tokio::spawn(async move {
                 while let Ok(_turn) = queue.wait(address).await {
                     sleep(ATTEMPT).await;

@@ -200,7 +200,8 @@ impl SinkSettings {
                         "`path` must be a regular file: for standard output, set `type = \"stdout\"`".to_owned()
                     );
                 }
-                let (max_size, keep) = (self.max_size.unwrap_or(FILE_SIZE_DEFAULT), self.keep.unwrap_or(KEEP_DEFAULT));
+                let max_size = self.max_size.unwrap_or(FILE_SIZE_DEFAULT);
+                let keep = self.keep.unwrap_or(KEEP_DEFAULT);
                 if max_size < FILE_SIZE_MIN {
                     return Err(format!("`max_size` must be at least {FILE_SIZE_MIN}"));
                 }
@@ -259,7 +260,8 @@ impl SinkSettings {
             let advice = if self.kind == SinkKind::Otlp { "put them in `headers_file`" } else { "requests are signed" };
             return Err(format!("`endpoint` must not contain credentials: {advice}"));
         }
-        let (tls, is_https) = (self.tls()?, url.scheme() == "https");
+        let tls = self.tls()?;
+        let is_https = url.scheme() == "https";
         if !is_https && (tls.ca_file.is_some() || tls.identity.is_some()) {
             return Err("`ca_file`, `certificate` and `key` need an `https://` endpoint".to_owned());
         }

@@ -21,7 +21,8 @@ impl Config {
     /// # Errors
     /// Names the first setting whose file is missing, unreadable or of the wrong type.
     pub fn check_files(&self) -> Result<(), ConfigError> {
-        let (config, (sender, receiver)) = (self.clone(), std::sync::mpsc::channel());
+        let config = self.clone();
+        let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::spawn(move || sender.send(check_all(&config)).is_ok());
         receiver.recv_timeout(PATH_CHECK_TIMEOUT).unwrap_or(Ok(()))
     }
@@ -29,7 +30,9 @@ impl Config {
 
 /// Returns whether `dir` is inside the data directory. Gives up after a few seconds, as [`Config::check_files`] does.
 pub(crate) fn is_inside(dir: &Path, data_dir: &Path) -> bool {
-    let (dir, data_dir, (sender, receiver)) = (dir.to_owned(), data_dir.to_owned(), std::sync::mpsc::channel());
+    let dir = dir.to_owned();
+    let data_dir = data_dir.to_owned();
+    let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || sender.send(resolve_path(&dir).starts_with(resolve_path(&data_dir))));
     receiver.recv_timeout(PATH_CHECK_TIMEOUT) == Ok(true)
 }

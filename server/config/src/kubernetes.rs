@@ -54,7 +54,8 @@ impl KubernetesSettings {
 
 /// Returns the API server's URL from the variables that the kubelet sets in every container.
 fn in_cluster_url() -> Option<String> {
-    let (host, port) = (std::env::var("KUBERNETES_SERVICE_HOST").ok()?, std::env::var("KUBERNETES_SERVICE_PORT").ok()?);
+    let host = std::env::var("KUBERNETES_SERVICE_HOST").ok()?;
+    let port = std::env::var("KUBERNETES_SERVICE_PORT").ok()?;
     Some(if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") })
 }
 

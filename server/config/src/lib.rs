@@ -450,7 +450,8 @@ impl BackupSettings {
         if keep == 0 {
             return Err("`keep` must be at least 1".to_owned());
         }
-        let (site, interval) = (self.site.map(parse_site).transpose()?, every.unwrap_or(BACKUP_INTERVAL_DEFAULT));
+        let site = self.site.map(parse_site).transpose()?;
+        let interval = every.unwrap_or(BACKUP_INTERVAL_DEFAULT);
         Ok(BackupConfig { recipients, dir: self.dir, bucket, site, interval, keep })
     }
 }

@@ -95,7 +95,8 @@ mod tests {
     fn listener_settings() -> BTreeSet<String> {
         let settings = Settings::from_toml(include_str!("../../../deploy/conf/chancery_full.toml")).expect("valid");
         let text = format!("{settings:#?}");
-        let (mut table, mut listeners) = ("", BTreeSet::new());
+        let mut table = "";
+        let mut listeners = BTreeSet::new();
         for (field, _) in text.lines().filter_map(|line| line.strip_prefix("    ")?.split_once(": ")) {
             if !field.starts_with(' ') {
                 table = field;

@@ -70,7 +70,8 @@ pub(crate) async fn call<Q: Rpc + Message>(
     source: Option<SocketAddr>,
     request: Q,
 ) -> Result<Q::Response, Refusal> {
-    let (action, request) = (const { Action::of_rpc(Q::PATH) }, request.encode_to_vec());
+    let action = const { Action::of_rpc(Q::PATH) };
+    let request = request.encode_to_vec();
     let response = backend.call(Call { action, request: &request, token, source }).await?;
     Q::Response::decode(response.as_slice())
         .map_err(|_| Refusal::new(Reason::Internal, format!("cannot decode the response of {}", action.as_str())))

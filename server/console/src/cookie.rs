@@ -40,7 +40,8 @@ impl Cookie {
     ///
     /// With `SameSite=Strict`, a browser would send no cookie when it returns from an identity provider.
     pub(crate) fn set(&self, response: &mut Response, value: &str, lifetime: Millis) {
-        let (name, seconds) = (&self.name, lifetime.to_std().as_secs());
+        let name = &self.name;
+        let seconds = lifetime.to_std().as_secs();
         let secure = if self.is_secure { "; Secure" } else { "" };
         let text = format!("{name}={value}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Lax{secure}");
         if let Ok(mut header) = HeaderValue::try_from(text) {

@@ -42,7 +42,8 @@ impl Session {
 
 impl manifest::Cluster for Session {
     fn call(&self, action: Action, request: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, Refusal>> {
-        let (token, source) = (Some(self.token.as_str()), self.source);
+        let token = Some(self.token.as_str());
+        let source = self.source;
         Box::pin(async move { self.backend.call(Call { action, request: &request, token, source }).await })
     }
 }

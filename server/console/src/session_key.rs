@@ -65,7 +65,8 @@ impl SessionKey {
         let Ok(html) = to_bytes(body, usize::MAX).await else {
             return StatusCode::INTERNAL_SERVER_ERROR.into_response();
         };
-        let (mut html, home) = (String::from_utf8_lossy(&html).into_owned(), self.add_to_path(HOME));
+        let mut html = String::from_utf8_lossy(&html).into_owned();
+        let home = self.add_to_path(HOME);
         for attribute in ["href", "action"] {
             html = html.replace(&format!("{attribute}=\"{HOME}"), &format!("{attribute}=\"{home}"));
         }

@@ -57,7 +57,8 @@ impl Backend for FakeNode {
 
     fn call<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
         self.calls.lock().push(call.action);
-        let (token, expire_time) = (TOKEN.to_owned(), Some(Timestamp { seconds: 1_060, nanos: 0 }));
+        let token = TOKEN.to_owned();
+        let expire_time = Some(Timestamp { seconds: 1_060, nanos: 0 });
         let is_good_code = RedeemLoginLinkRequest::decode(call.request).is_ok_and(|request| request.code == "good");
         Box::pin(ready(match call.action {
             Action::Login => Ok(LoginResponse { token, expire_time, ..Default::default() }.encode_to_vec()),
@@ -134,7 +135,8 @@ fn header<'a>(response: &'a Response, name: &str) -> &'a str {
 #[tokio::test]
 async fn post_needs_our_origin_and_the_csrf_token_of_its_session() {
     let (router, node) = console();
-    let (valid, foreign) = (format!("csrf={}", csrf_token(TOKEN)), format!("csrf={}", csrf_token("chy_03_04")));
+    let valid = format!("csrf={}", csrf_token(TOKEN));
+    let foreign = format!("csrf={}", csrf_token("chy_03_04"));
     let oversized = format!("{valid}&a={}", "a".repeat(CONSOLE_FORM_BYTES_MAX));
     type Headers<'a> = &'a [(&'a str, &'a str)];
     let cases: [(Headers<'_>, &str, u16); 9] = [
@@ -275,7 +277,8 @@ async fn single_sign_on_finishes_on_another_node_only_with_its_state_and_nonce()
 
     let url = Url::parse(header(&started, "location")).expect("redirects to the identity provider");
     let parameter = |name: &str| field(url.query().expect("has a query").as_bytes(), name).expect("has the parameter");
-    let (state, nonce) = (parameter("state"), parameter("nonce"));
+    let state = parameter("state");
+    let nonce = parameter("nonce");
     assert_eq!(parameter("redirect_uri"), "https://lb/console/callback/corp");
     assert!(nonce.starts_with(&CLUSTER_KEY.login_nonce_prefix()));
     let cookie = header(&started, "set-cookie").split(';').next().expect("sets a cookie");

@@ -131,7 +131,8 @@ impl Cluster {
 
     /// Adds a new authority that signs from now on. The old authorities stay in the bundle.
     pub fn new_authority(&self) {
-        let (signer, jwt_signer) = (P256Signer::generate(), P256Signer::generate());
+        let signer = P256Signer::generate();
+        let jwt_signer = P256Signer::generate();
         let serial = Serial::from_random(crypto::entropy::array());
         let linted = ca::generate_authority(NodeId(1), &self.trust_domain, &signer, serial, self.now())
             .expect("failed to generate authority");
@@ -447,7 +448,8 @@ impl ClusterState {
 
 impl Upstream for Cluster {
     async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
-        let (cluster, changes) = (self.clone(), self.changes());
+        let cluster = self.clone();
+        let changes = self.changes();
         Ok(futures::stream::unfold((cluster, changes), |(cluster, mut changes)| async move {
             changes.changed().await.ok()?;
             let refusal = cluster.state.lock().forced_error.clone().filter(|e| matches!(e, UpstreamError::Refused(_)));
@@ -516,7 +518,8 @@ impl Upstream for Cluster {
                 let state = cluster.state.lock();
                 (state.mesh_changes[sent..].to_vec(), state.forced_error.clone())
             };
-            let (sent, stream_age) = (sent + changes.len(), Millis(opened.elapsed().as_millis() as u64));
+            let sent = sent + changes.len();
+            let stream_age = Millis(opened.elapsed().as_millis() as u64);
             let update = MeshUpdate {
                 sequence: sent as u64,
                 stream_age,

@@ -30,7 +30,8 @@ struct Rpc {
 impl Api {
     fn read() -> Result<Self, prost::DecodeError> {
         let set = FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET)?;
-        let (mut rpcs, mut messages) = (Vec::new(), BTreeMap::new());
+        let mut rpcs = Vec::new();
+        let mut messages = BTreeMap::new();
         for file in &set.file {
             for message in &file.message_type {
                 let fields = message.field.iter().map(|field| (field.name().to_owned(), field.type_name().to_owned()));
@@ -43,7 +44,8 @@ impl Api {
             {
                 let name = format!("{}.{}", service.name(), method.name());
                 let Some(action) = Action::parse(&name) else { continue };
-                let (request, response) = (method.input_type().to_owned(), method.output_type().to_owned());
+                let request = method.input_type().to_owned();
+                let response = method.output_type().to_owned();
                 rpcs.push(Rpc { name, kind: action.kind(), request, response });
             }
         }

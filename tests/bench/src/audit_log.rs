@@ -27,7 +27,8 @@ const SEARCH_TARGET_MS: f64 = 1_000.0;
 /// Fills stores in `dir` with `Encrypt` records and measures them.
 pub(crate) async fn compare(dir: &Path, bench_config: BenchConfig) -> Result<Vec<Row>, BoxError> {
     let BenchConfig { audit_records: records, runs, .. } = bench_config;
-    let (small, large) = (dir.join("audit-small"), dir.join("audit-large"));
+    let small = dir.join("audit-small");
+    let large = dir.join("audit-large");
     let context: [u8; 32] = entropy::array();
     let store = fill(&dir.join("audit-one-context"), records, || context).await?;
     let mut rows = vec![measure_size(&store, records, "one context").await?];
@@ -53,7 +54,8 @@ pub(crate) async fn compare(dir: &Path, bench_config: BenchConfig) -> Result<Vec
 
     let large_head = close(store)?;
     let small_head = close(fill(&small, records / 10, entropy::array::<32>).await?)?;
-    let (value, baseline_value) = (time_open(&large, large_head, runs)?, time_open(&small, small_head, runs)?);
+    let value = time_open(&large, large_head, runs)?;
+    let baseline_value = time_open(&small, small_head, runs)?;
     rows.push(Row {
         name: format!("Audit store opened with {records} records"),
         value,
@@ -80,7 +82,8 @@ fn workload(number: u8) -> Result<Principal, BoxError> {
 
 /// Creates a store with `records` records, one per millisecond. `context` returns the HMAC of a record's context.
 async fn fill(dir: &Path, records: u64, context: impl Fn() -> [u8; 32]) -> Result<AuditStore, BoxError> {
-    let (store, start) = (open(dir, &[])?, launcher::now().0 - records);
+    let store = open(dir, &[])?;
+    let start = launcher::now().0 - records;
     for first in (0..records).step_by(usize::try_from(RECORDS_PER_COMPRESSION)?) {
         let indexes = first..records.min(first + RECORDS_PER_COMPRESSION);
         run_all(1_024, indexes.map(|index| append(&store, index, Time(start + index), context()))).await?;
@@ -117,7 +120,9 @@ async fn measure_size(store: &AuditStore, records: u64, label: &str) -> Result<R
 /// Returns the milliseconds needed to find a principal's newest records, of which there must be `expected`.
 async fn time_search(store: &AuditStore, principal: Principal, expected: usize) -> Result<f64, BoxError> {
     let query = Query { principal: Some(principal), ..Query::default() };
-    let (started, mut found, mut token) = (Instant::now(), 0, None);
+    let started = Instant::now();
+    let mut found = 0;
+    let mut token = None;
     loop {
         let page = store.search(query.clone(), SEARCH_LIMIT - found, token).await?;
         found += page.records.len();

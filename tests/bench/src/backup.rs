@@ -62,9 +62,11 @@ async fn start(dir: &Path, identity: &Identity, destination: (&str, &str)) -> Re
 
 /// Creates keys one after another, and returns the median time in milliseconds.
 async fn create_keys(cluster: &Cluster, prefix: &str) -> Result<f64, BoxError> {
-    let (channel, mut times) = (cluster.channel()?, Vec::new());
+    let channel = cluster.channel()?;
+    let mut times = Vec::new();
     for number in 0..CALLS {
-        let (key_id, request_id) = (format!("{prefix}-{number}"), chancery_client::api::request_id());
+        let key_id = format!("{prefix}-{number}");
+        let request_id = chancery_client::api::request_id();
         let request = wire::CreateKeyRequest { parent: NAMESPACE.into(), key_id, request_id, ..Default::default() };
         let started = Instant::now();
         channel.unary(request).await?;
@@ -76,12 +78,15 @@ async fn create_keys(cluster: &Cluster, prefix: &str) -> Result<f64, BoxError> {
 /// Compares a restore from the log with a restore of the same keys from a full backup.
 async fn compare_restores(dir: &Path, identity: Identity, bench_config: BenchConfig) -> Result<Row, BoxError> {
     let BenchConfig { restore_keys: keys, restore_log: log, runs, .. } = bench_config;
-    let (destination, full_backup, key_file) = (dir.join("backups"), dir.join("full.chybackup"), dir.join("key.txt"));
+    let destination = dir.join("backups");
+    let full_backup = dir.join("full.chybackup");
+    let key_file = dir.join("key.txt");
     std::fs::create_dir_all(&destination)?;
     let cluster = start(dir, &identity, ("CHANCERY_BACKUP_DIR", &destination.display().to_string())).await?;
     transport::private_file::write(&key_file, identity.to_line().expose())?;
     unseal::create_keys(&cluster, keys).await?;
-    let (mut chunks, mut bytes) = (cluster.client.backups().create(Default::default()).await?, Vec::new());
+    let mut chunks = cluster.client.backups().create(Default::default()).await?;
+    let mut bytes = Vec::new();
     while let Some(message) = chunks.next().await? {
         bytes.extend_from_slice(&message.chunk);
     }

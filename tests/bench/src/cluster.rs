@@ -63,7 +63,8 @@ impl Cluster {
         }
         let client = launched.client.clone();
         // The durable write benchmark creates more keys than the default quotas allow.
-        let (max_keys, max_memory_mib) = (u32::try_from(limits::KEYS_MAX).ok(), Some(limits::CLUSTER_LIMIT_MAX));
+        let max_keys = u32::try_from(limits::KEYS_MAX).ok();
+        let max_memory_mib = Some(limits::CLUSTER_LIMIT_MAX);
         client.cluster().set_limits(wire::SetLimitsRequest { max_memory_mib, ..Default::default() }).await?;
         let namespace = wire::Namespace { name: NAMESPACE.into(), max_keys, max_memory_mib, ..Default::default() };
         let paths = vec!["max_keys".to_owned(), "max_memory_mib".to_owned()];
@@ -82,7 +83,8 @@ impl Cluster {
 
     /// Returns a closure that creates a raw channel on the thread that calls it.
     pub(crate) fn channel_factory(&self) -> impl FnOnce() -> Result<Channel, BoxError> + Send + 'static {
-        let (operator, address) = (self.operator.clone(), self.address.clone());
+        let operator = self.operator.clone();
+        let address = self.address.clone();
         let pins: Vec<_> = self.client.trust_document().pins().collect();
         move || pinned_channel(&operator, address, pins.into_iter())
     }
@@ -91,9 +93,11 @@ impl Cluster {
     ///
     /// The workload's entry names its own agent, so that agents started later do not serve it.
     pub(crate) async fn workload_channel(&self, name: &str) -> Result<Channel, BoxError> {
-        let ((agent, _), key) = (self.enroll_agent(name).await?, P256Signer::generate());
+        let (agent, _) = self.enroll_agent(name).await?;
+        let key = P256Signer::generate();
         create_entry_on(self, &format!("agents/{name}"), name, "unix:uid:1999998").await?;
-        let (entry, csr) = (format!("{NAMESPACE}/entries/{name}"), ca::certificate_request(&key)?);
+        let entry = format!("{NAMESPACE}/entries/{name}");
+        let csr = ca::certificate_request(&key)?;
         let svid = agent.svids().issue_x509(IssueX509SvidRequest { entry, csr, ..Default::default() }).await?;
         let binding = Some(wire::Binding {
             principal: svid.spiffe_id,
@@ -126,7 +130,8 @@ impl Cluster {
         let client = self.launched.connect(&identity, std::slice::from_ref(&self.address), WAIT_TIMEOUT).await?;
         let token = self.create_agent_token(name).await?;
         client.agents().redeem_token(RedeemTokenRequest { token, ..Default::default() }).await?;
-        let (address, pins) = (self.address.clone(), self.client.trust_document().pins().collect::<Vec<_>>());
+        let address = self.address.clone();
+        let pins = self.client.trust_document().pins().collect::<Vec<_>>();
         Ok((client, move || pinned_channel(&identity, address, pins.into_iter())))
     }
 
@@ -184,7 +189,8 @@ async fn create_entry_on(cluster: &Cluster, agent: &str, name: &str, selector: &
         selectors: vec![selector.to_owned()],
         ..Default::default()
     };
-    let (parent, entry_id) = (NAMESPACE.to_owned(), name.to_owned());
+    let parent = NAMESPACE.to_owned();
+    let entry_id = name.to_owned();
     let request = proto::ca::v1::CreateEntryRequest { parent, entry_id, entry: Some(entry), ..Default::default() };
     Ok(cluster.client.entries().create(request).await.map(drop)?)
 }

@@ -15,7 +15,8 @@ const CALLS_IN_FLIGHT: usize = 16;
 
 /// Returns the cost of the first node, of the last node and of all nodes, each compared with that of a single node.
 pub(crate) async fn compare(dir: &Path, bench_config: BenchConfig) -> Result<Vec<Row>, BoxError> {
-    let (mut rows, mut single_node) = (Vec::new(), None);
+    let mut rows = Vec::new();
+    let mut single_node = None;
     for &(voters, learners) in bench_config.cluster_sizes {
         let cluster = Cluster::with_learners(&dir.join(format!("size-{voters}-{learners}")), voters, learners).await?;
         let costs = measure(&cluster, bench_config).await?;
@@ -44,7 +45,8 @@ async fn measure(cluster: &Cluster, bench_config: BenchConfig) -> Result<Vec<f64
     cluster.client.keys().create(create).await?;
     let call = Call::Encrypt(wire::EncryptRequest { name: KEY.into(), plaintext: vec![7; 32], ..Default::default() });
     let duration = bench_config.window * u32::try_from(bench_config.runs)?;
-    let (channel, before) = (cluster.channel()?, cluster.usage_by_node()?);
+    let channel = cluster.channel()?;
+    let before = cluster.usage_by_node()?;
     let calls = load::closed_loop(CALLS_IN_FLIGHT, duration, || call.send(&channel)).await?.calls;
     tokio::time::sleep(bench_config.settle_time).await;
     let after = cluster.usage_by_node()?;

@@ -60,7 +60,8 @@ fn measure<A>(
     prepare: impl Fn() -> A,
     decide: impl Fn(&A, &Request) -> Decision,
 ) -> Result<f64, BoxError> {
-    let (start, mut decisions) = (Instant::now(), 0.0_f64);
+    let start = Instant::now();
+    let mut decisions = 0.0_f64;
     loop {
         let authorizer = prepare();
         for request in requests {

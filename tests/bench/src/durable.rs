@@ -76,7 +76,8 @@ async fn measure_rates(
 ) -> Result<Vec<(f64, f64)>, BoxError> {
     let mut run_rates = Vec::new();
     for n in 0..bench_config.runs {
-        let (mut our_rate, mut baseline_rate) = (0.0, 0.0);
+        let mut our_rate = 0.0;
+        let mut baseline_rate = 0.0;
         for step in [n, n + 1] {
             if step % 2 == 0 {
                 our_rate = load::closed_loop(concurrency, bench_config.window, || ours.write()).await?.rate();

@@ -94,7 +94,10 @@ async fn compare_direction(
     bench_config: BenchConfig,
 ) -> Result<[Row; 4], BoxError> {
     let [large, small] = &direction.inputs;
-    let (mut streamed, mut to_file, mut baseline, mut small_input) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut streamed = Vec::new();
+    let mut to_file = Vec::new();
+    let mut baseline = Vec::new();
+    let mut small_input = Vec::new();
     for _ in 0..bench_config.runs {
         streamed.push(cost(direction.ours, large, None).await?);
         baseline.push(cost(direction.baseline, plaintext, None).await?);
@@ -114,7 +117,8 @@ async fn compare_direction(
     let per_core = |cost: &Cost| as_f64(cost.bytes) / cost.cpu.as_secs_f64() / 1e9;
     let wall_rate = |cost: &Cost| as_f64(cost.bytes) / cost.wall.as_secs_f64() / 1e9;
     let peak = |costs: &[Cost]| median(costs.iter().map(|cost| as_f64(cost.peak_kib) / 1_024.0));
-    let (peak_large, peak_small) = (peak(&streamed), peak(&small_input));
+    let peak_large = peak(&streamed);
+    let peak_small = peak(&small_input);
     Ok([
         row(format!("{name}, streamed"), &streamed, "GB/s per core", &per_core),
         row(format!("{name}, streamed, wall"), &streamed, "GB/s", &wall_rate),
@@ -251,7 +255,8 @@ impl Meter {
     }
 
     fn stop(self, bytes: u64) -> Result<Cost, BoxError> {
-        let (wall, usage) = (self.wall.elapsed(), Usage::now()?);
+        let wall = self.wall.elapsed();
+        let usage = Usage::now()?;
         Ok(Cost { bytes, cpu: usage.cpu_since(&self.usage), wall, peak_kib: usage.peak_kib })
     }
 }

@@ -66,13 +66,15 @@ async fn measure_issuance(
 ) -> Result<Vec<Row>, BoxError> {
     let (agent_client, node_channel) = cluster.enroll_agent(&format!("bench-issues-{concurrency}")).await?;
     let (echo_server, echo_channel) = start_echo_server(cluster).await?;
-    let (request, signer) = (svid_request("renewed")?, P256Signer::generate());
+    let request = svid_request("renewed")?;
+    let signer = P256Signer::generate();
     // A new cluster's first authority takes a moment to activate. The client retries until then.
     agent_client.svids().issue_x509(request.clone()).await?;
     let echo = Call::Encrypt(EncryptRequest { plaintext: vec![7; 32], ..Default::default() });
     load::closed_loop(concurrency, bench_config.window, || issue(&node_channel, &request)).await?;
     load::closed_loop(concurrency, bench_config.window, || echo.send(&echo_channel)).await?;
-    let (mut runs, bench_config) = (Vec::new(), bench_config.with_shorter_runs());
+    let mut runs = Vec::new();
+    let bench_config = bench_config.with_shorter_runs();
     for _ in 0..bench_config.runs {
         let before = cluster.usage()?;
         let load = load::closed_loop(concurrency, bench_config.window, || issue(&node_channel, &request)).await?;
@@ -119,8 +121,10 @@ async fn measure_renewal_burst(cluster: &Cluster, bench_config: BenchConfig) -> 
     for n in 0..CONNECTIONS {
         factories.push(cluster.enroll_agent_with_factory(&format!("bench-renews-{n}")).await?.1);
     }
-    let (request, done) = (svid_request("renewed")?, CancellationToken::new());
-    let (done_guard, peak_before) = (done.clone().drop_guard(), peak_mib(cluster).await?);
+    let request = svid_request("renewed")?;
+    let done = CancellationToken::new();
+    let done_guard = done.clone().drop_guard();
+    let peak_before = peak_mib(cluster).await?;
     let burst = run_at_low_priority(async move {
         let channels =
             RoundRobin::from_items(factories.into_iter().map(|factory| factory()).collect::<Result<_, _>>()?);
@@ -189,10 +193,13 @@ async fn sample_idle_latency(call: &Call, cluster: &Cluster, duration: Duration)
 /// Samples call latency until `done` is canceled. Uses a dedicated thread, so that load in the benchmark process is not
 /// mistaken for server latency.
 async fn sample_latency(call: &Call, cluster: &Cluster, done: &CancellationToken) -> Result<Vec<Duration>, BoxError> {
-    let (call, factory, done) = (call.clone(), cluster.channel_factory(), done.clone());
+    let call = call.clone();
+    let factory = cluster.channel_factory();
+    let done = done.clone();
     let thread = tokio::task::spawn_blocking(move || {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-            let (channel, mut samples) = (factory()?, Vec::new());
+            let channel = factory()?;
+            let mut samples = Vec::new();
             while !done.is_cancelled() {
                 samples.push(time_call(&call, &channel).await?);
             }
@@ -229,17 +236,20 @@ async fn measure_propagation(cluster: &Cluster, bench_config: BenchConfig) -> Re
     let own_selector = format!("unix:uid:{}", rustix::process::geteuid().as_raw());
     create_entry(cluster, "attached", &own_selector).await?;
     let config = config(dir.path(), &cluster.create_agent_token("bench-delivers").await?, Vec::new())?;
-    let (socket, stop) = (config.socket_path.clone(), CancellationToken::new());
+    let socket = config.socket_path.clone();
+    let stop = CancellationToken::new();
     let agent_task = tokio::spawn(agent::run(config, stop.clone().cancelled_owned()));
     let mut stream = attach_workload(&socket).await?;
-    let (mut create_latencies, mut delete_latencies) = (Vec::new(), Vec::new());
+    let mut create_latencies = Vec::new();
+    let mut delete_latencies = Vec::new();
     for n in 0..bench_config.runs * 20 {
         let name = format!("arrives-{n}");
         let start = Instant::now();
         create_entry(cluster, &name, &own_selector).await?;
         wait_for_svid(&mut stream, &name, true).await?;
         create_latencies.push(start.elapsed());
-        let (name, start) = (format!("{NAMESPACE}/entries/{name}"), Instant::now());
+        let name = format!("{NAMESPACE}/entries/{name}");
+        let start = Instant::now();
         cluster.client.entries().delete(DeleteEntryRequest { name: name.clone(), ..Default::default() }).await?;
         wait_for_svid(&mut stream, name.rsplit('/').next().unwrap_or_default(), false).await?;
         delete_latencies.push(start.elapsed());
@@ -268,7 +278,8 @@ async fn measure_quarantines(
     bench_config: BenchConfig,
     stream: &mut X509SvidStream,
 ) -> Result<Vec<Duration>, BoxError> {
-    let (parent, spiffe_id) = (NAMESPACE.to_owned(), format!("spiffe://{TRUST_DOMAIN}/ns/default/suspect"));
+    let parent = NAMESPACE.to_owned();
+    let spiffe_id = format!("spiffe://{TRUST_DOMAIN}/ns/default/suspect");
     let release = ReleaseIdentityRequest { parent: parent.clone(), spiffe_id: spiffe_id.clone(), ..Default::default() };
     let quarantine = QuarantineIdentityRequest { parent, spiffe_id, ..Default::default() };
     let mut samples = Vec::new();
@@ -337,7 +348,8 @@ async fn measure_agent_memory(cluster: &Cluster, bench_config: BenchConfig) -> R
     let dir = if parent.is_dir() { tempfile::tempdir_in(parent)? } else { tempfile::tempdir()? };
     let mut child = Child::start([Path::new("agent"), dir.path(), Path::new(&users.to_string())])?;
     child.write_line(&cluster.create_agent_token("bench-remembers").await?).await?;
-    let (started, mut next) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut next = 0;
     while next < users {
         if user_dir(dir.path(), next).join("bundles.json").exists() {
             next += 1;

@@ -264,7 +264,8 @@ fn main() -> Result<(), BoxError> {
                     run_single(privacy::compare, if arguments.short { SHORT } else { FULL }).await
                 }
                 (None, None) if arguments.backup => {
-                    let (s3, size) = (arguments.s3.as_deref(), if arguments.short { SHORT } else { FULL });
+                    let s3 = arguments.s3.as_deref();
+                    let size = if arguments.short { SHORT } else { FULL };
                     run_single(async |dir, bench_config| backup::compare(dir, s3, bench_config).await, size).await
                 }
                 (None, None) if arguments.fleet => {

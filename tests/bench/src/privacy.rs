@@ -53,7 +53,8 @@ async fn masking(dir: &Path, bench_config: BenchConfig) -> Result<Vec<Row>, BoxE
         ("AES-SIV", wire::Algorithm::Aes256Siv, None),
         ("tokens", wire::Algorithm::HmacSha256Token, None),
     ] {
-        let (parent, key_id) = (NAMESPACE.to_owned(), label.to_lowercase());
+        let parent = NAMESPACE.to_owned();
+        let key_id = label.to_lowercase();
         let name = format!("{parent}/keys/{key_id}");
         let key = wire::CreateKeyRequest { parent, key_id, algorithm: algorithm.into(), masking, ..Default::default() };
         node.client.keys().create(key).await?;
@@ -85,7 +86,8 @@ async fn subjects(dir: &Path, count: usize) -> Result<Vec<Row>, BoxError> {
     let batches = (0..count).step_by(BATCH_ITEMS_MAX).map(|first| first..count.min(first + BATCH_ITEMS_MAX));
     load::run_all(IN_FLIGHT, batches.map(|numbers| create_subjects(&channel, numbers))).await?;
 
-    let (client, parent) = (channel, NAMESPACE.to_owned());
+    let client = channel;
+    let parent = NAMESPACE.to_owned();
     let list = wire::ListSubjectsRequest { parent: parent.clone(), page_size: 1, ..Default::default() };
     let page = client.unary(list).await?.into_inner();
     if page.active_count != count as u64 {
@@ -119,12 +121,15 @@ async fn subjects(dir: &Path, count: usize) -> Result<Vec<Row>, BoxError> {
 
 /// Measures the time to download a report for all frameworks. No key rotates, so each one is also a violation.
 async fn compliance_report(dir: &Path, bench_config: BenchConfig) -> Result<Row, BoxError> {
-    let (node, keys) = (Cluster::bootstrap(dir, 1).await?, bench_config.report_keys);
+    let node = Cluster::bootstrap(dir, 1).await?;
+    let keys = bench_config.report_keys;
     unseal::create_keys(&node, keys).await?;
     let client = node.channel()?;
-    let (mut seconds, mut bytes) = (Vec::new(), 0);
+    let mut seconds = Vec::new();
+    let mut bytes = 0;
     for _ in 0..bench_config.runs {
-        let (start, mut last_file) = (Instant::now(), String::new());
+        let start = Instant::now();
+        let mut last_file = String::new();
         let request = GenerateComplianceReportRequest::default();
         let mut stream = client.server_streaming(request).await?.into_inner();
         bytes = 0;

@@ -76,7 +76,8 @@ pub(crate) fn write_markdown(
         "\n| measurement | Chancery | baseline | unit | baseline system | ratio |\n|---|--:|--:|---|---|--:|"
     )?;
     for Row { name, value, unit, baseline, baseline_value, ratio } in rows {
-        let (value, baseline_value) = (format_value(*value), format_value(*baseline_value));
+        let value = format_value(*value);
+        let baseline_value = format_value(*baseline_value);
         writeln!(text, "| {name} | {value} | {baseline_value} | {unit} | {baseline} | {ratio:.3} |")?;
     }
     write!(text, "\n{SECTION_END}{after}")?;

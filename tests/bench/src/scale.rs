@@ -106,7 +106,8 @@ pub(crate) async fn open(dir: &Path, keys: usize, index: u64, index_offset: u64)
     let seconds = start.elapsed().as_secs_f64();
     // Reading the snapshot already verified its hash over all rows. Checking the last key and the log index is enough
     // to confirm that this is the expected state.
-    let (last, state) = (key_name(keys.saturating_sub(1))?, &handle.state().state.0);
+    let last = key_name(keys.saturating_sub(1))?;
+    let state = &handle.state().state.0;
     let complete = state.index() == index && state.key(&NamespaceName::default_namespace(), &last).is_some();
     let peak_mib = Usage::now()?.peak_kib as f64 / 1_024.0;
     send_to_parent(&StartupReport { seconds, peak_mib, complete })?;
@@ -141,7 +142,8 @@ async fn measure_apply_pauses(dir: &Path, keys: usize, bench_config: BenchConfig
     let node = LocalNode::new().await?;
     let handle = node.open(dir, machine).await?;
     handle.initialize(node.member(), TIMEOUT).await?;
-    let (mut with_snapshot, mut without_snapshot) = (0.0_f64, 0.0_f64);
+    let mut with_snapshot = 0.0_f64;
+    let mut without_snapshot = 0.0_f64;
     for round in 0..bench_config.runs {
         let stop = tokio_util::sync::CancellationToken::new();
         let load: Vec<_> = (0..IN_FLIGHT)
@@ -175,7 +177,8 @@ async fn update_during_removal(
     keys: usize,
     extra: Duration,
 ) -> Result<(), BoxError> {
-    let (mut n, mut last_seen) = (0, Instant::now());
+    let mut n = 0;
+    let mut last_seen = Instant::now();
     while last_seen.elapsed() < extra {
         update_key(handle, keys, &mut n).await?;
         if std::fs::read_dir(dir.join("raft/snapshots"))?.count() > RETAINED_SNAPSHOTS {
@@ -187,9 +190,11 @@ async fn update_during_removal(
 
 /// Fills the log up to the size that triggers a snapshot. Returns the number of updates written.
 async fn fill_log(handle: &RaftHandle<BenchMachine>, keys: usize) -> Result<u64, BoxError> {
-    let (log_bytes, changes) = (AtomicU64::new(0), AtomicU64::new(0));
+    let log_bytes = AtomicU64::new(0);
+    let changes = AtomicU64::new(0);
     let caller = |seed: usize| {
-        let (log_bytes, changes) = (&log_bytes, &changes);
+        let log_bytes = &log_bytes;
+        let changes = &changes;
         async move {
             let mut n = seed;
             while log_bytes.load(Ordering::Relaxed) < SNAPSHOT_LOG_BYTES_MIN {
@@ -286,7 +291,8 @@ impl BenchMachine {
         let memory_mib = types::limits::CLUSTER_LIMIT_MAX;
         let limits = state::ClusterLimits { memory_mib, ..state::ClusterLimits::default() };
         machine.apply_command(operator()?, Command::Cluster(ClusterCommand::SetLimits(limits)))?;
-        let (keys_max, memory_max_mib) = (Some(u32::try_from(keys)?), Some(memory_mib));
+        let keys_max = Some(u32::try_from(keys)?);
+        let memory_max_mib = Some(memory_mib);
         let settings = NamespaceSettings { keys_max, memory_max_mib, ..NamespaceSettings::default() };
         machine.apply_command(
             operator()?,

@@ -59,7 +59,8 @@ pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Res
 /// Measures the cost of parsing the key for each signature instead of caching it.
 fn measure_key_parsing(bench_config: BenchConfig) -> Result<Row, BoxError> {
     let (kind, scheme) = primitive("ECDSA_P256_SHA_256")?;
-    let (pair, parsed_signer) = (kind.generate()?, P256Signer::generate());
+    let pair = kind.generate()?;
+    let parsed_signer = P256Signer::generate();
     let mut runs = Vec::new();
     for _ in 0..bench_config.runs {
         let ours = micros_per_iteration(bench_config.window, || {
@@ -100,7 +101,8 @@ pub(crate) fn micros_per_iteration<E: Into<BoxError>>(
     window: Duration,
     work: impl Fn() -> Result<(), E>,
 ) -> Result<f64, BoxError> {
-    let (started, mut iterations) = (Instant::now(), 0_u64);
+    let started = Instant::now();
+    let mut iterations = 0_u64;
     while started.elapsed() < window / 2 {
         work().map_err(Into::into)?;
         iterations += 1;

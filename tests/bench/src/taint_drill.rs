@@ -43,7 +43,8 @@ impl SimulatedAgent {
         loop {
             let message = stream.next().await?.ok_or("the node closed the watch stream")?;
             let Some(bundle) = message.bundle else { continue };
-            let (sequence, tainted) = (bundle.sequence, !bundle.tainted_x509_authorities.is_empty());
+            let sequence = bundle.sequence;
+            let tainted = !bundle.tainted_x509_authorities.is_empty();
             if tainted {
                 self.renew().await?;
             }
@@ -100,7 +101,8 @@ pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Res
         Ok::<_, BoxError>(start)
     };
     let (_, start) = tokio::try_join!(watchers, drill)?;
-    let (elapsed, count) = (start.elapsed().as_secs_f64(), as_f64((agents.len() * SVIDS_PER_AGENT) as u64));
+    let elapsed = start.elapsed().as_secs_f64();
+    let count = as_f64((agents.len() * SVIDS_PER_AGENT) as u64);
     let name = format!(
         "time from taint until {} SVIDs are replaced, {} agents, 3 nodes",
         agents.len() * SVIDS_PER_AGENT,

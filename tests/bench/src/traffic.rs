@@ -52,10 +52,13 @@ pub(crate) async fn use_key(arguments: &TrafficArguments) -> Result<(), BoxError
     let channels = RoundRobin::from_items(config.endpoints.iter().map(connect).collect::<Result<Vec<Channel>, _>>()?);
     let (namespace, _) = arguments.key.split_once("/keys/").ok_or("--key must be namespaces/NAME/keys/NAME")?;
 
-    let (started, encrypted, decrypted) = (Instant::now(), Cell::new(0_u64), Cell::new(0_u64));
+    let started = Instant::now();
+    let encrypted = Cell::new(0_u64);
+    let decrypted = Cell::new(0_u64);
     let round_trip = async || -> Result<(), BoxError> {
         let client = channels.next()?;
-        let (plaintext, context) = (vec![7_u8; 32], BTreeMap::from([("order".to_owned(), random_text(16))]));
+        let plaintext = vec![7_u8; 32];
+        let context = BTreeMap::from([("order".to_owned(), random_text(16))]);
         let request = EncryptRequest {
             name: arguments.key.clone(),
             plaintext: plaintext.clone(),
@@ -90,7 +93,8 @@ pub(crate) async fn use_key(arguments: &TrafficArguments) -> Result<(), BoxError
 /// Requests JWT-SVIDs with the largest audiences, all distinct, until the process is killed. Prints the totals as JSON
 /// after every hundred calls.
 pub(crate) async fn flood_agent(socket: &Path) -> Result<(), BoxError> {
-    let (issued, refused) = (&Cell::new(0_u64), &Cell::new(0_u64));
+    let issued = &Cell::new(0_u64);
+    let refused = &Cell::new(0_u64);
     let fetch = move |call: u64| async move {
         let audiences: Vec<String> = (0..AUDIENCES).map(|_| random_text(AUDIENCE_BYTES)).collect();
         if workload::fetch_jwt(socket, &audiences, None).await.is_ok() {

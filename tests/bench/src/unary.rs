@@ -38,7 +38,8 @@ pub(crate) async fn compare(cluster: &Cluster, nodes: usize, bench_config: Bench
     let decrypt =
         wire::DecryptRequest { parent: NAMESPACE.into(), ciphertext: encrypted.ciphertext, ..Default::default() };
     let concurrency_levels: &[usize] = if nodes == 1 { &[1, 16, 64, 256] } else { &[16] };
-    let (encrypt, decrypt) = (Call::Encrypt(encrypt), Call::Decrypt(decrypt));
+    let encrypt = Call::Encrypt(encrypt);
+    let decrypt = Call::Decrypt(decrypt);
     let mut series = vec![
         ("Encrypt", &encrypt, cluster.channel()?, concurrency_levels),
         ("Decrypt", &decrypt, cluster.channel()?, concurrency_levels),
@@ -46,7 +47,8 @@ pub(crate) async fn compare(cluster: &Cluster, nodes: usize, bench_config: Bench
     if nodes == 1 {
         series.push(("Encrypt with an SVID,", &encrypt, cluster.workload_channel("encrypts").await?, &[64]));
     }
-    let (mut rows, bench_config) = (Vec::new(), bench_config.with_shorter_runs());
+    let mut rows = Vec::new();
+    let bench_config = bench_config.with_shorter_runs();
     for (name, call, ours, concurrency_levels) in series {
         let channels = [ours, echo_channel.clone()];
         for channel in &channels {
@@ -95,7 +97,8 @@ async fn run(
 ) -> Result<Run, BoxError> {
     let [ours, baseline] = channels;
     let mut run = Run { cpu_us: [0.0; 2], rate: [0.0; 2] };
-    let ([our_cpu, baseline_cpu], [our_rate, baseline_rate]) = (&mut run.cpu_us, &mut run.rate);
+    let [our_cpu, baseline_cpu] = &mut run.cpu_us;
+    let [our_rate, baseline_rate] = &mut run.rate;
     for step in [n, n + 1] {
         if step % 2 == 0 {
             let before = cluster.usage()?;

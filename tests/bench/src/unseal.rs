@@ -34,11 +34,13 @@ pub(crate) async fn compare(dir: &Path, keys: usize, bench_config: BenchConfig) 
     let node = Cluster::bootstrap(&dir, 1).await?;
     let ciphertext = create_keys(&node, keys).await?;
     let seal = unix_channel(&dir.join("node-1/admin.sock")).await?;
-    let (mut decrypts, mut creates) = (Vec::new(), Vec::new());
+    let mut decrypts = Vec::new();
+    let mut creates = Vec::new();
     for round in 0..bench_config.runs {
         node.client.seal().seal(cluster::SealRequest::default()).await?;
         wait_until_sealed(&seal).await?;
-        let (channel, request_id) = (node.channel()?, chancery_client::api::request_id());
+        let channel = node.channel()?;
+        let request_id = chancery_client::api::request_id();
         let start = Instant::now();
         let (unseal_result, decrypt, create) = tokio::join!(
             seal.unary(cluster::UnsealRequest::default()),

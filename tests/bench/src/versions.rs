@@ -14,7 +14,8 @@ const CONCURRENCY: usize = 16;
 /// Measures each operation on one node.
 pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Result<Vec<Row>, BoxError> {
     let channel = cluster.channel()?;
-    let (many, one) = (prepare_calls(cluster, "many-versions").await?, prepare_calls(cluster, "one-version").await?);
+    let many = prepare_calls(cluster, "many-versions").await?;
+    let one = prepare_calls(cluster, "one-version").await?;
     let rotate = wire::RotateKeyRequest { name: format!("{NAMESPACE}/keys/many-versions"), ..Default::default() };
     for _ in 1..bench_config.versions {
         cluster.client.keys().rotate(rotate.clone()).await?;

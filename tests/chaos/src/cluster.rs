@@ -97,7 +97,8 @@ impl Cluster {
             }
         });
         if wait.await.is_err() {
-            let (node_error, progress) = (self.node(index)?.last_error_line(), self.clients.describe_progress().await);
+            let node_error = self.node(index)?.last_error_line();
+            let progress = self.clients.describe_progress().await;
             return Err(format!("node {} did not catch up: {last_error}; {node_error}; {progress}", index + 1).into());
         }
         Ok(())

@@ -30,7 +30,8 @@ impl Hosts {
     pub(crate) fn create(nodes: usize) -> Result<Self, BoxError> {
         delete_stale_namespaces();
         let hosts = Self { name: format!("{NAME_PREFIX}{}", std::process::id()), nodes };
-        let (switch, name) = (format!("{}-sw", hosts.name), &hosts.name);
+        let switch = format!("{}-sw", hosts.name);
+        let name = &hosts.name;
         run_command_line(&format!("ip netns add {switch}"))?;
         run_command_line(&format!("ip -n {switch} link add br0 type bridge"))?;
         run_command_line(&format!("ip -n {switch} link set br0 up"))?;
@@ -78,7 +79,8 @@ impl Network {
 
     /// Makes `node` drop all packets from `sender` (both are zero-based). The opposite direction is unaffected.
     pub(crate) fn block_incoming(&self, node: usize, sender: usize) -> Result<(), BoxError> {
-        let (host, from) = (node + 1, address(sender + 1)?);
+        let host = node + 1;
+        let from = address(sender + 1)?;
         run_command_line(&format!("ip netns exec {}-{host} iptables -w -A INPUT -s {from} -j DROP", self.name))?;
         Ok(())
     }

@@ -70,7 +70,8 @@ impl Probes {
         let key = clients.all.keys().create(create_key_request("probed")).await?.name;
         let encrypt = kms::EncryptRequest { name: key, plaintext: PLAINTEXT.to_vec(), ..Default::default() };
         let ciphertext = clients.all.crypto().encrypt(encrypt).await?.ciphertext;
-        let (agent, entry) = (enroll_agent(clients, "probe").await?, create_entry(clients, "probe").await?);
+        let agent = enroll_agent(clients, "probe").await?;
+        let entry = create_entry(clients, "probe").await?;
         let csr = chancery_client::certificate_request(&P256Signer::generate())?;
         let expiry_check = ExpiryCheck { issuer_expiry: earliest_authority_expiry(clients).await? };
         let mut probes = Self { results: Arc::default(), stop: Arc::default(), tasks: Vec::new() };
@@ -82,7 +83,8 @@ impl Probes {
             };
             let client = clients.raw_channel(&clients.cluster.operator, node)?;
             probes.spawn_probe(node, ProbeKind::Decrypt, move || {
-                let (client, request) = (client.clone(), with_timeout(decrypt.clone()));
+                let client = client.clone();
+                let request = with_timeout(decrypt.clone());
                 async move {
                     let response = client.unary(request).await?.into_inner();
                     if response.plaintext == PLAINTEXT { Ok(()) } else { Err(Status::data_loss("wrong plaintext")) }
@@ -92,7 +94,9 @@ impl Probes {
             let client = clients.raw_channel(&agent, node)?;
             let agents = clients.raw_channel(&agent, node)?;
             probes.spawn_probe(node, ProbeKind::Issue, move || {
-                let (client, agents, request) = (client.clone(), agents.clone(), with_timeout(issue.clone()));
+                let client = client.clone();
+                let agents = agents.clone();
+                let request = with_timeout(issue.clone());
                 async move {
                     match client.unary(request).await {
                         Ok(response) => check_svid_expiry(response.get_ref(), expiry_check),
@@ -152,7 +156,8 @@ impl Probes {
     where
         U: Future<Output = Result<(), Status>> + Send,
     {
-        let (results, stop) = (Arc::clone(&self.results), Arc::clone(&self.stop));
+        let results = Arc::clone(&self.results);
+        let stop = Arc::clone(&self.stop);
         self.tasks.push(tokio::spawn(async move {
             while !stop.load(Ordering::Relaxed) {
                 let start = Instant::now();

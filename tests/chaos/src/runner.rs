@@ -127,7 +127,8 @@ fn run_scenario(
     seed: u64,
     env: &[(&str, &OsStr)],
 ) -> Result<ScenarioReport, BoxError> {
-    let (name, voter_count) = (scenario.name(), scenario.voter_count(requested_nodes));
+    let name = scenario.name();
+    let voter_count = scenario.voter_count(requested_nodes);
     let nodes = *voter_count.as_ref().unwrap_or(&requested_nodes);
     println!("\n=== {name}: {rounds} rounds on {nodes} nodes, seed {seed}");
     // Use the checkout's disk, because /tmp is often a tmpfs, where syncs cost nothing.
@@ -152,7 +153,8 @@ fn run_scenario(
         argv.extend(["--hosts".into(), hosts.name().into()]);
     }
     let timeout = launcher::WAIT_TIMEOUT * (rounds + EXTRA_ROUNDS);
-    let (report_path, started) = (dir.path().join("verdict"), Instant::now());
+    let report_path = dir.path().join("verdict");
+    let started = Instant::now();
     match run_with_timeout(&argv, env, &report_path, timeout) {
         Ok(()) => report = serde_json::from_str(std::fs::read_to_string(&report_path)?.trim())?,
         Err(error) => {

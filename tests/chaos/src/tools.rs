@@ -115,7 +115,8 @@ fn probe_tmpfs(scratch: &Path) -> Option<String> {
 }
 
 fn probe_loop_mount(scratch: &Path) -> Option<String> {
-    let (image, mount_point) = (scratch.join("probe-image"), scratch.join("probe-loop"));
+    let image = scratch.join("probe-image");
+    let mount_point = scratch.join("probe-loop");
     let attempt = || -> Result<(), BoxError> {
         std::fs::create_dir_all(&mount_point)?;
         std::fs::File::create(&image)?.set_len(8 << 20)?;

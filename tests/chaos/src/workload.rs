@@ -139,7 +139,8 @@ impl Workload {
 /// Checks each history for linearizability on a thread that can be abandoned. Returns the keys that failed, and a
 /// reason for each history that could not be checked.
 async fn check_linearizability(histories: &BTreeMap<u32, Vec<Operation>>) -> Result<(Vec<u32>, Vec<String>), BoxError> {
-    let (mut non_linearizable, mut unchecked) = (Vec::new(), Vec::new());
+    let mut non_linearizable = Vec::new();
+    let mut unchecked = Vec::new();
     for (key, history) in histories {
         let owned = history.clone();
         let check = tokio::task::spawn_blocking(move || register::check(&owned));
@@ -173,7 +174,8 @@ async fn check_final_versions(
 
 /// Returns the versions of a key that a node lists, or an empty set if the key does not exist.
 pub(crate) async fn versions(client: &Client, key: &str) -> Result<BTreeSet<u32>, BoxError> {
-    let (mut listed, mut page_token) = (BTreeSet::new(), String::new());
+    let mut listed = BTreeSet::new();
+    let mut page_token = String::new();
     loop {
         let request =
             kms::ListKeyVersionsRequest { parent: key.to_owned(), page_size: 1_000, page_token, ..Default::default() };
@@ -315,7 +317,8 @@ impl WorkloadClient {
         while self.state.is_running() {
             key = if enabled { key } else { self.state.pick_key(&mut self.rng) };
             if let Some(key) = key {
-                let (name, keys) = (name(key), self.client.keys());
+                let name = name(key);
+                let keys = self.client.keys();
                 let request_future = async move {
                     let done = match enabled {
                         true => keys.enable(kms::EnableKeyRequest { name, ..Default::default() }).await,
@@ -378,12 +381,15 @@ impl WorkloadClient {
 
     /// Sends the same rotation request twice concurrently. Both responses must report the same version.
     async fn rotate_twice(&mut self, key: u32) {
-        let (start, request, keys) = (self.state.now(), rotate_request(key), self.client.keys());
+        let start = self.state.now();
+        let request = rotate_request(key);
+        let keys = self.client.keys();
         let (one, two) = tokio::join!(keys.rotate(request.clone()), keys.rotate(request));
         if let (Ok(one), Ok(two)) = (&one, &two)
             && one.primary_version != two.primary_version
         {
-            let (one, two) = (one.primary_version, two.primary_version);
+            let one = one.primary_version;
+            let two = two.primary_version;
             self.state.record_violation(format!("k{key}: one request returned two versions, {one} and {two}"));
         }
         let outcome = self.classify_response(one.or(two).map(|key| key.primary_version));
@@ -420,7 +426,8 @@ impl WorkloadClient {
     }
 
     fn record(&self, key: u32, start: Nanos, call: Call, outcome: Outcome) {
-        let (process, end) = (self.process, self.state.now());
+        let process = self.process;
+        let end = self.state.now();
         self.state.record(key, Operation { process, start, end, call, outcome });
     }
 

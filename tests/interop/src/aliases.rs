@@ -7,7 +7,9 @@ use crate::dev::DevCluster;
 /// Checks that an alias works wherever a key is used, and that moving it changes the key for subsequent encryptions.
 pub fn check_alias_commands(dev: &DevCluster, dir: &Path) {
     let path = |name: &str| dir.join(name).display().to_string();
-    let (message, old, new) = (path("order"), path("old.chy"), path("new.chy"));
+    let message = path("order");
+    let old = path("old.chy");
+    let new = path("new.chy");
     std::fs::write(&message, b"an order").expect("writes");
     for key in ["payments-2026", "payments-2027"] {
         dev.admin(&["key", "create", key]);
@@ -22,7 +24,8 @@ pub fn check_alias_commands(dev: &DevCluster, dir: &Path) {
     assert!(described.contains("namespaces/default/keys/payments-2027"), "{described}");
     dev.admin(&["encrypt", "namespaces/default/aliases/payments", "--in", &message, "--out", &new]);
     for (file, key) in [(&old, "payments-2026"), (&new, "payments-2027")] {
-        let (out, decrypted) = (path("opened"), ["decrypt", "--in", file, "-o", "json", "--out"]);
+        let out = path("opened");
+        let decrypted = ["decrypt", "--in", file, "-o", "json", "--out"];
         let output = dev.admin(&[&decrypted[..], &[&out]].concat());
         assert!(output.contains(&format!("namespaces/default/keys/{key}")), "{output}");
     }

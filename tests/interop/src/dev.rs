@@ -48,9 +48,13 @@ impl DevCluster {
     /// Starts a second cluster with one node and one agent. `chancery
     /// dev` cannot be used, because its trust domain is fixed.
     pub fn start_second_cluster(&self, trust_domain: &str) -> Self {
-        let (dir, program) = (tempfile::tempdir().expect("failed to create temp dir"), self.program.clone());
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
+        let program = self.program.clone();
         let path = |name: &str| dir.path().join(name).display().to_string();
-        let (data, socket, token, state) = (path("node-1"), path("agent.sock"), path("token"), path("agent"));
+        let data = path("node-1");
+        let socket = path("agent.sock");
+        let token = path("token");
+        let state = path("agent");
         let config = NodeConfig::new(program.clone(), dir.path().join("node-1"));
         let mut node = Node::new(config.expect("ports should be free"));
         node.start_with(&["--web-listen", "127.0.0.1:0"]).and_then(|()| node.wait_for_startup()).expect("starts");
@@ -120,10 +124,8 @@ impl DevCluster {
     /// Runs a bash script as the admin, with `chancery` on the `PATH`, and returns its stdout. Panics at the first
     /// command that fails.
     pub fn shell(&self, script: &str, dir: &Path) -> String {
-        let (bin_dir, path) = (
-            self.program.parent().expect("binary should have a parent directory"),
-            std::env::var("PATH").unwrap_or_default(),
-        );
+        let bin_dir = self.program.parent().expect("binary should have a parent directory");
+        let path = std::env::var("PATH").unwrap_or_default();
         let mut bash = Command::new("bash");
         bash.args(["-euo", "pipefail", "-c", script]).env("PATH", format!("{}:{path}", bin_dir.display()));
         let output = self.as_administrator(bash.current_dir(dir)).output().expect("runs");

@@ -41,7 +41,8 @@ pub async fn run_all(dev: &DevCluster, files: &Path, id: &str) {
     values::run(client.clone(), key).await.expect("values");
     many_values::run(client.clone(), key).await.expect("many_values example failed");
 
-    let (plain, copy) = (files.join("backup"), files.join("backup.copy"));
+    let plain = files.join("backup");
+    let copy = files.join("backup.copy");
     let content: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
     std::fs::write(&plain, &content).expect("writes");
     files::run(client.clone(), key, &plain).await.expect("files");
@@ -71,7 +72,8 @@ async fn check_workload_client(dev: &DevCluster, cluster_key: &str, id: &str, ke
     dev.admin(&["security", "identity", "release", id, "--reason", "a test"]);
     eventually("a call to succeed after the quarantine is released", try_call).await;
 
-    let (socket, other) = (dev.socket(), SpiffeId::parse(&format!("{id}/other")).expect("invalid SPIFFE ID"));
+    let socket = dev.socket();
+    let other = SpiffeId::parse(&format!("{id}/other")).expect("invalid SPIFFE ID");
     let error = Credentials::from_workload_api(&socket, Some(&other))
         .await
         .expect_err("workload should not get another SPIFFE ID");
@@ -121,7 +123,8 @@ async fn check_streaming(client: &Client, key: &str) {
     let crypto = client.crypto();
     for bytes in [0, 1, 65_536, 131_072, 5_000_000] {
         let plaintext: Vec<u8> = (0..bytes).map(|n: u32| (n % 251) as u8).collect();
-        let (mut ciphertext, mut decrypted) = (Vec::new(), Vec::new());
+        let mut ciphertext = Vec::new();
+        let mut decrypted = Vec::new();
         let start = EncryptStreamStart { name: key.to_owned(), ..Default::default() };
         let encrypt_summary = crypto.encrypt_stream(start, &plaintext[..], &mut ciphertext).await.expect("encrypts");
         assert_eq!((encrypt_summary.version, encrypt_summary.bytes), (1, u64::from(bytes)));

@@ -16,7 +16,8 @@ pub fn check_renewal_retries(dev: &DevCluster) {
     let mut command = dev.command(&["agent", "svid", "exec", "--hint", "exec", "--", "sh", "-c"]);
     command.arg("cat $SVID_CERT_FILE | wc -l; echo $SVID_CERT_FILE; exec sleep 60");
     let mut child = KillOnDrop(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("runs"));
-    let (mut out, mut warnings) = (lines(child.0.stdout.take()), lines(child.0.stderr.take()));
+    let mut out = lines(child.0.stdout.take());
+    let mut warnings = lines(child.0.stderr.take());
     let mut next_line = || out.next().expect("program should print another line").expect("text");
     assert!(
         next_line().parse::<u32>().expect("line count should be a number") > 5,

@@ -16,8 +16,8 @@ const FOREIGN_DOMAIN: &str = "there.example";
 /// Checks that a foreign workload is trusted from the documented setup commands until `ca federation delete`, and that
 /// the foreign bundle is fetched automatically.
 pub async fn check_trust_until_deleted(dev: &DevCluster) {
-    let (foreign, dir) =
-        (dev.start_second_cluster(FOREIGN_DOMAIN), tempfile::tempdir().expect("failed to create temp dir"));
+    let foreign = dev.start_second_cluster(FOREIGN_DOMAIN);
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
     let files = dir.path();
     let uid = format!("unix:uid:{}", rustix::process::geteuid().as_raw());
     foreign.admin(&["entry", "create", "api", "--parent", "agents/-", "--selector", &uid]);

@@ -101,7 +101,10 @@ pub fn mutual_tls(dir: &Path) {
 /// decrypt what OpenSSL encrypts to a public key.
 pub fn check_key_operations(dev: &DevCluster, dir: &Path) {
     let path = |name: &str| dir.join(name).display().to_string();
-    let (message, other, signature, pem) = (path("message"), path("other"), path("signature"), path("public.pem"));
+    let message = path("message");
+    let other = path("other");
+    let signature = path("signature");
+    let pem = path("public.pem");
     // The message is too large for one request, so the CLI signs its digest.
     std::fs::write(&message, vec![7; 100_000]).expect("writes");
     std::fs::write(&other, vec![8; 100_000]).expect("writes");

@@ -59,7 +59,8 @@ pub async fn start_backend() -> u16 {
     tokio::spawn(async move {
         while let Ok((mut connection, _)) = listener.accept().await {
             tokio::spawn(async move {
-                let (mut request, mut chunk) = (Vec::new(), [0; 4_096]);
+                let mut request = Vec::new();
+                let mut chunk = [0; 4_096];
                 while let Ok(bytes @ 1..) = connection.read(&mut chunk).await {
                     request.extend_from_slice(&chunk[..bytes]);
                     if request.ends_with(b"\r\n\r\n") {
@@ -124,7 +125,8 @@ pub async fn request_succeeds(stream: &mut (impl AsyncReadExt + AsyncWriteExt + 
     if stream.write_all(REQUEST).await.is_err() {
         return false;
     }
-    let (mut response, mut chunk) = (Vec::new(), [0; 4_096]);
+    let mut response = Vec::new();
+    let mut chunk = [0; 4_096];
     while !response.ends_with(b"hello") {
         match stream.read(&mut chunk).await {
             Ok(bytes @ 1..) => response.extend_from_slice(&chunk[..bytes]),

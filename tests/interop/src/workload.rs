@@ -100,7 +100,8 @@ pub async fn py_spiffe_token(endpoint: &str, id: &str) {
         .output()
         .await
         .expect("failed to start python");
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     assert_eq!(stdout.trim(), id);
 }

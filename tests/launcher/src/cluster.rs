@@ -109,7 +109,8 @@ async fn connect(
 ) -> Result<Client, BoxError> {
     let mut last_error = String::new();
     let client = wait_for("a connection", async || {
-        let (endpoints, identity) = (endpoints.to_vec(), identity.clone());
+        let endpoints = endpoints.to_vec();
+        let identity = identity.clone();
         let config = Config { timeout, ..Config::new(endpoints, identity, cluster_key_hash) };
         Client::connect(config).await.inspect_err(|error| last_error = error.to_string()).ok()
     })

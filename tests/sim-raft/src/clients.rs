@@ -90,7 +90,9 @@ impl Client {
         let message = SimRequest::Change { request, change: Change::Rotate { key: key.clone() } };
         if rng::per_mille(60) {
             // Send the same request to a random node concurrently, as a hedging proxy would.
-            let (other, message, history) = (self.any_node(), message.clone(), self.history.clone());
+            let other = self.any_node();
+            let message = message.clone();
+            let history = self.history.clone();
             tokio::spawn(async move {
                 if let Ok(SimResponse::Applied(Ok(Reply::Version(version)))) =
                     wire::call(other, &message, REQUEST_TIMEOUT).await

@@ -123,7 +123,8 @@ impl SimNode {
         config.snapshot_log_bytes_min = SNAPSHOT_LOG_BYTES;
         config.watermark_interval = Duration::from_millis(200);
         let listener = Arc::new(TcpListener::bind(("0.0.0.0", PEER_PORT)).await?);
-        let (identity, keys) = (self.identity.clone(), Arc::clone(&self.keys));
+        let identity = self.identity.clone();
+        let keys = Arc::clone(&self.keys);
         // Peers that this node can fetch a snapshot from if its own are corrupt.
         let others = self.keys.iter().filter(|(node, _)| **node != self.node);
         let others = others.map(|(node, spki)| (*node, member(*node, *spki))).collect();

@@ -99,7 +99,8 @@ fn run_all_scripts(seeds: u64, base: u64) -> Result<(), String> {
 
 /// Runs many seeds in parallel, with one process for each seed and at most one process for each core.
 fn run_many_seeds(seeds: u64, base: u64) -> Result<(), String> {
-    let (mut failures, mut totals) = (0, BTreeMap::new());
+    let mut failures = 0;
+    let mut totals = BTreeMap::new();
     run_in_subprocesses(base..base.saturating_add(seeds), &["one"], &[], |seed, outcome| {
         match outcome {
             Ok(stdout) => add_counts(strip_trace_hash(&stdout), &mut totals),
@@ -230,7 +231,8 @@ fn run_in_subprocesses(
 
 /// Waits for a process and returns its stdout on success, or its stderr on failure.
 fn collect_output(mut child: Child) -> Result<String, String> {
-    let (mut out, mut error) = (String::new(), String::new());
+    let mut out = String::new();
+    let mut error = String::new();
     let read = |pipe: Option<&mut dyn Read>, to: &mut String| {
         pipe.map_or(Ok(0), |pipe| pipe.read_to_string(to)).map_err(|error| error.to_string())
     };

@@ -128,7 +128,9 @@ impl World<'_> {
             .repair_rate(0.5)
             .tcp_capacity(1_024);
         let mut sim = builder.build();
-        let (recorder, history, watches) = (Recorder::default(), History::default(), NodeWatches::default());
+        let recorder = Recorder::default();
+        let history = History::default();
+        let watches = NodeWatches::default();
         let spares = script.map_or(SPARE_NODES, |script| u64::from(script.late_join));
         let sim_nodes = create_nodes(voters + spares, &recorder, &watches, bug);
         for sim_node in &sim_nodes {
@@ -140,7 +142,8 @@ impl World<'_> {
         }
         let checker =
             SafetyChecker::new(recorder.clone(), watches.clone(), sim_nodes.iter().map(|sim_node| sim_node.node));
-        let (progress, stop) = (RunProgress::default(), Arc::new(AtomicBool::new(false)));
+        let progress = RunProgress::default();
+        let stop = Arc::new(AtomicBool::new(false));
         let voters = usize::try_from(voters).unwrap_or(1);
         let client = |number| Client {
             number,
@@ -154,7 +157,8 @@ impl World<'_> {
         };
         sim.client("admin", run_admin(client(0), sim_nodes.clone(), voters, progress.clone(), script));
         for number in 1..=CLIENTS {
-            let (client, progress) = (client(number), progress.clone());
+            let client = client(number);
+            let progress = progress.clone();
             sim.client(format!("client-{number}"), async move {
                 while progress.is_phase(0) {
                     tokio::time::sleep(Duration::from_millis(50)).await;

@@ -53,7 +53,8 @@ pub(crate) fn check(command: &Command, before: &State, after: &State) -> CheckRe
 
 /// Describes something that a user has in `old` but not in `new`.
 fn lost_access(old: &State, new: &State) -> Option<String> {
-    let (authentication, claims) = (Authentication::default(), BTreeSet::new());
+    let authentication = Authentication::default();
+    let claims = BTreeSet::new();
     USER_NAMES.into_iter().map(user).find_map(|user| {
         let [was, is] = [old, new].map(|state| state.signals_of(&user, &authentication));
         let loss = if was.rejects(&authentication).is_none() && is.rejects(&authentication).is_some() {

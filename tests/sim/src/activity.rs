@@ -98,7 +98,8 @@ fn check_idle(state: &State, key: &KeyId, affected: impl Fn(u32) -> bool) -> Res
 pub(crate) fn count_uses_command(rng: &mut Rng, view: &State) -> Option<Command> {
     let nodes: Vec<NodeId> = view.reports().map(|(node, _)| node).collect();
     let node = *nodes.get(rng.index(nodes.len()))?;
-    let (from, committed) = (view.next_uncounted_record(node), view.report(node)?.audit_size);
+    let from = view.next_uncounted_record(node);
+    let committed = view.report(node)?.audit_size;
     let from = if rng.chance(90) { from } else { from.saturating_sub(1) };
     let upto = if rng.chance(95) { committed } else { committed + 1 };
     let through = Time(view.time().0.saturating_sub(5_000) + rng.below(10_000));

@@ -29,7 +29,8 @@ pub(crate) fn command(rng: &mut Rng, view: &State) -> Command {
 pub(crate) fn check(before: &State, after: &State) -> Result<(), String> {
     for head in before.audit_heads() {
         let log = head.log;
-        let (old, new) = (before.audit_log(log), after.audit_log(log));
+        let old = before.audit_log(log);
+        let new = after.audit_log(log);
         let limit = match log {
             LogName::Cluster => old.archive_end,
             LogName::Node(node) if before.node(node).is_some() => before.next_uncounted_record(node),

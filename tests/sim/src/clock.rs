@@ -21,7 +21,8 @@ impl ClockModel {
         match command {
             Command::Node(NodeCommand::Report(_)) => {
                 if is_long_step && !has_time_passed(after) {
-                    (self.last_jump, self.jump_unconfirmed) = (Some(after.time()), true);
+                    self.last_jump = Some(after.time());
+                    self.jump_unconfirmed = true;
                 }
                 self.last_jump = self.last_jump.filter(|_| after.voters().len() > 1);
             }

@@ -93,7 +93,8 @@ impl KeysModel {
                     check_schedule(model, context)?;
                 }
                 model.add_version(*expect_last, material, context, (namespace, name))?;
-                (model.primary, model.primary_since) = (model.last_version, context.now);
+                model.primary = model.last_version;
+                model.primary_since = context.now;
                 check_primary(model, context, (namespace, name))?;
             }
             Command::Key(KeyCommand::AddPreActiveVersion {
@@ -114,7 +115,8 @@ impl KeysModel {
                 let model = self.key_mut(namespace, name)?;
                 ensure!(model.pre_active.remove(version), "activated a version that was not pre-active");
                 ensure!(*version > model.primary, "primary version did not increase");
-                (model.primary, model.primary_since) = (*version, context.now);
+                model.primary = *version;
+                model.primary_since = context.now;
                 check_primary(model, context, (namespace, name))?;
             }
             Command::Key(KeyCommand::SetEnabled { namespace, name, version, enabled }) => {

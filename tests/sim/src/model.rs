@@ -287,7 +287,8 @@ impl Model {
 
     /// Checks an accepted command and updates the model.
     fn apply(&mut self, before: &State, entry: &Entry, outcome: &Outcome, after: &State) -> CheckResult {
-        let (index, now) = (entry.index, before.time());
+        let index = entry.index;
+        let now = before.time();
         self.trust.apply(before, &entry.proposal, after)?;
         self.aliases.apply(&entry.proposal.command, after)?;
         self.keys.postpone_destructions(self.clock.apply(&entry.proposal.command, before, after)?);
@@ -301,7 +302,9 @@ impl Model {
         match &entry.proposal.command {
             Command::Cluster(ClusterCommand::Init(NewCluster { node, operator, operator_spki, .. })) => {
                 ensure!(!self.initialized, "cluster was initialized twice");
-                (self.initialized, self.global_revision, self.last_node) = (true, index, node.0);
+                self.initialized = true;
+                self.global_revision = index;
+                self.last_node = node.0;
                 self.root_keys.initialize();
                 self.namespace_revisions.insert(NamespaceName::default_namespace(), index);
                 let principal = Principal::Operator(operator.clone());

@@ -14,7 +14,8 @@ use crate::rng::Rng;
 
 /// Generates a command, usually one that makes progress toward issuing and revoking.
 pub(crate) fn command(rng: &mut Rng, view: &State, namespace: NamespaceName) -> Command {
-    let (name, profile) = (valid(CertificateIssuerName::parse("corp")), valid(CertificateProfileName::parse("web")));
+    let name = valid(CertificateIssuerName::parse("corp"));
+    let profile = valid(CertificateProfileName::parse("web"));
     let now = view.time();
     let Some(issuer) = view.certificate_issuer(&name) else {
         return create_issuer(rng, name, *chain(now));
@@ -46,7 +47,8 @@ pub(crate) fn command(rng: &mut Rng, view: &State, namespace: NamespaceName) -> 
     match rng.below(16) {
         0..=5 => CertificateCommand::Create { namespace, profile, certificate }.into(),
         6..=9 => {
-            let (serial, reason) = (certificate.serial, RevocationReason::KeyCompromise);
+            let serial = certificate.serial;
+            let reason = RevocationReason::KeyCompromise;
             let presented = rng.chance(40).then_some(certificate);
             CertificateCommand::Revoke { namespace, serial, reason, presented }.into()
         }
@@ -105,7 +107,8 @@ pub(crate) fn check(command: &Command, before: &State, after: &State) -> Result<
 }
 
 fn key(rng: &mut Rng) -> Box<CertificateIssuerKey> {
-    let (id, key_type) = (SpkiHash(rng.bytes()), IssuerKeyType::EcdsaP256);
+    let id = SpkiHash(rng.bytes());
+    let key_type = IssuerKeyType::EcdsaP256;
     Box::new(CertificateIssuerKey {
         id,
         key_type,

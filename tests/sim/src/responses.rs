@@ -61,11 +61,13 @@ pub(crate) fn check(command: &Command, before: &State, after: &State) -> CheckRe
         let is_enforced = after.finding(id).is_some_and(|row| settings.enforced_rules.contains(&row.rule));
         ensure!(is_enforced, "response {id} is active, but its rule is not enforced");
     }
-    let (was, is) = (contained_everywhere(before), contained_everywhere(after));
+    let was = contained_everywhere(before);
+    let is = contained_everywhere(after);
     for subject in is.difference(&was) {
         ensure!(is.len() <= max, "{} identities are contained, but the cap is {max}", is.len());
         let Principal::Workload(id) = subject else { continue };
-        let (prefixes, owner) = (after.path_prefixes(), after.path_prefixes().owner(id));
+        let prefixes = after.path_prefixes();
+        let owner = after.path_prefixes().owner(id);
         let is_neighbor =
             |other: &Principal| matches!(other, Principal::Workload(other) if prefixes.owner(other) == owner);
         let neighbors = is.iter().filter(|other| is_neighbor(other)).count();
@@ -111,7 +113,8 @@ fn contained_everywhere(state: &State) -> BTreeSet<Principal> {
 /// Returns settings that enforce the first `enforced` of [`RULES`].
 fn settings(rng: &mut Rng, enforced: usize) -> Command {
     let enforced_rules = RULES.iter().take(enforced).filter_map(|rule| RuleName::parse(rule).ok()).collect();
-    let (contained_max, response_duration) = (*rng.pick(&[1, 2, 3]), Millis::from_hours(*rng.pick(&[1, 48, 168])));
+    let contained_max = *rng.pick(&[1, 2, 3]);
+    let response_duration = Millis::from_hours(*rng.pick(&[1, 48, 168]));
     let settings = SecuritySettings { enforced_rules, contained_max, response_duration, ..SecuritySettings::default() };
     Command::Detection(DetectionCommand::SetSettings(settings))
 }

@@ -62,7 +62,8 @@ impl RootKeyModel {
                 if let Some((node, _)) = unconfirmed_node {
                     return Err(format!("root key {epoch} was activated before {node} confirmed it"));
                 }
-                (self.active_epoch, self.staged) = (next, None);
+                self.active_epoch = next;
+                self.staged = None;
             }
             (command, staged) => return Err(format!("{command:?} was accepted with staged root key {staged:?}")),
         }

@@ -41,7 +41,8 @@ pub(crate) struct UnsealModel {
 impl UnsealModel {
     /// Checks an accepted command and updates the model.
     pub(crate) fn apply(&mut self, before: &State, proposal: &Proposal, after: &State) -> CheckResult {
-        let (actor, now) = (&proposal.actor, before.time());
+        let actor = &proposal.actor;
+        let now = before.time();
         match &proposal.command {
             Command::PeerUnseal(PeerUnsealCommand::SetEnabled { enabled: false }) => self.grants.clear(),
             Command::PeerUnseal(PeerUnsealCommand::Approve { node }) => {
@@ -113,8 +114,9 @@ impl UnsealModel {
         });
         let reports =
             after.reports().map(|(node, report)| (node, LastReport { at: report.at, clock: report.last_seen }));
-        (self.grants, self.last_reports, self.last_transfers) =
-            (grants.collect(), reports.collect(), row.last_transfers);
+        self.grants = grants.collect();
+        self.last_reports = reports.collect();
+        self.last_transfers = row.last_transfers;
     }
 
     fn apply_enrollment(&mut self, before: &State, actor: &Principal, name: &OperatorName, spki: types::SpkiHash) {

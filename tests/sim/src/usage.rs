@@ -106,7 +106,8 @@ pub(crate) fn lease_command(rng: &mut Rng, view: &State) -> Option<Command> {
     let ((namespace, name), key) = counted.get(rng.index(counted.len()))?;
     let version = if rng.chance(80) { key.primary } else { 1 + u32::try_from(rng.below(4)).unwrap_or(0) };
     let min = Usage { uses: 1 + rng.below(1_500), bytes: rng.below(20_000) };
-    let (namespace, name) = (namespace.clone(), name.clone());
+    let namespace = namespace.clone();
+    let name = name.clone();
     let nodes: Vec<NodeId> = view.nodes().map(|(node, _)| node).collect();
     let node = if rng.chance(95) { *rng.pick(&nodes) } else { NodeId(1 + rng.below(4)) };
     Some(Command::Usage(UsageCommand::Lease { node, namespace, name, version, min_block: min }))

@@ -129,7 +129,9 @@ impl World {
     /// of command, action, outcome and detail fields in the audit record.
     #[must_use]
     pub fn varied_log(mut self, steps: usize) -> Vec<Entry> {
-        let (mut state, mut log, mut counts) = (State::new(), Vec::new(), BTreeMap::new());
+        let mut state = State::new();
+        let mut log = Vec::new();
+        let mut counts = BTreeMap::new();
         for step in 0..steps {
             let clocks = (self.now, self.skews);
             self.advance_time();
@@ -213,7 +215,8 @@ impl World {
                 self.stats.crashes += 1;
                 let Some(replica) = self.replicas.get_mut(number) else { return Ok(()) };
                 let (state, applied) = load_snapshot(replica.snapshot.as_ref())?;
-                (replica.state, replica.applied) = (state, applied);
+                replica.state = state;
+                replica.applied = applied;
                 Ok(())
             }
             3 => {

@@ -99,7 +99,8 @@ impl Table {
                 return Err(format!("{service}.{method} needs a `kind` and its own `number`: {}", self.next_number()));
             };
             let oversight = row.oversight(kind).map_err(|problem| format!("{service}.{method} {problem}"))?;
-            let (name, kind) = (row.action.as_deref().unwrap_or(method), kind.to_upper_camel_case());
+            let name = row.action.as_deref().unwrap_or(method);
+            let kind = kind.to_upper_camel_case();
             let stored = row.stored.as_ref().map(|name| format!("#[serde(rename = {name:?})] ")).unwrap_or_default();
             lines.insert(number, format!("    {stored}{name} = {service:?}.{method:?}, {kind}, {oversight};\n"));
         }
@@ -117,7 +118,8 @@ impl Table {
                 continue;
             };
             let group = row.group.as_ref().map(|group| format!("in {group:?} ")).unwrap_or_default();
-            let (resources, context) = (resources.join(", "), row.context.as_deref().unwrap_or("CallContext"));
+            let resources = resources.join(", ");
+            let context = row.context.as_deref().unwrap_or("CallContext");
             let types = format!("principal: [Operator, User, Workload], resource: [{resources}], context: {context}");
             let declaration = format!("{group}appliesTo {{\n        {types}\n    }};");
             declarations.entry(declaration).or_default().push(row.action.as_deref().unwrap_or(method));
@@ -145,12 +147,14 @@ impl Table {
         let client = self.clients.get(name).ok_or(format!("add {name} to `clients` in its feature's actions.toml"))?;
         let package = service.package_name().split('.').nth(1).unwrap_or_default();
         let methods = service.methods().map(|method| self.sdk_method(&method)).collect::<Result<String, _>>()?;
-        let (docs, accessor) = (docs(&service.parent_file(), service.path()), client.to_snake_case());
+        let docs = docs(&service.parent_file(), service.path());
+        let accessor = client.to_snake_case();
         Ok(format!("\nservice! {{\n{docs}    {client} in {package}, from {accessor};\n{methods}}}\n"))
     }
 
     fn sdk_method(&self, rpc: &MethodDescriptor) -> Result<String, String> {
-        let (service, method) = (rpc.parent_service().name(), rpc.name());
+        let service = rpc.parent_service().name();
+        let method = rpc.name();
         let row = self.services.get(service).and_then(|rows| rows.get(method)).ok_or_else(|| {
             format!("add {service}.{method} to its feature's actions.toml, with `number = {}`", self.next_number())
         })?;

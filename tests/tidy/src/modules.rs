@@ -138,7 +138,8 @@ fn edges(modules: &Imports) -> impl Iterator<Item = (&str, &str, &str)> {
 }
 
 fn reaches(modules: &Imports, start: &str, goal: &str) -> bool {
-    let (mut seen, mut pending) = (BTreeSet::new(), vec![start]);
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![start];
     while let Some(module) = pending.pop() {
         if seen.insert(module) {
             pending.extend(modules.get(module).into_iter().flat_map(BTreeMap::keys).map(String::as_str));
@@ -153,7 +154,8 @@ fn find_root_paths(tokens: TokenStream, depth: usize, found: &mut dyn FnMut(&pro
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     let is_word = |token: &TokenTree, word: &str| matches!(token, TokenTree::Ident(ident) if ident == word);
     let is_punct = |token: &TokenTree, mark: char| matches!(token, TokenTree::Punct(punct) if punct.as_char() == mark);
-    let (mut rest, mut supers) = (tokens.as_slice(), 0);
+    let mut rest = tokens.as_slice();
+    let mut supers = 0;
     while let [first, after @ ..] = rest {
         rest = after;
         match (first, after) {

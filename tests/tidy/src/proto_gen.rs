@@ -190,7 +190,8 @@ mod tests {
 
     #[test]
     fn public_service_gets_messages_methods_and_descriptors() {
-        let (protos, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let protos = tempfile::tempdir().unwrap();
+        let out = tempfile::tempdir().unwrap();
         std::fs::write(protos.path().join("greeter.proto"), GREETER).unwrap();
         generate(protos.path(), out.path()).unwrap();
 
@@ -205,7 +206,8 @@ mod tests {
 
     #[test]
     fn compile_error_names_proto_file() {
-        let (protos, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let protos = tempfile::tempdir().unwrap();
+        let out = tempfile::tempdir().unwrap();
         std::fs::write(protos.path().join("broken.proto"), "syntax = \"proto3\"; message {").unwrap();
         let error = format!("{:?}", generate(protos.path(), out.path()).unwrap_err());
         assert!(error.contains("broken.proto"), "{error}");
@@ -213,7 +215,8 @@ mod tests {
 
     #[test]
     fn regenerate_removes_obsolete_files() {
-        let (protos, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let protos = tempfile::tempdir().unwrap();
+        let out = tempfile::tempdir().unwrap();
         std::fs::write(protos.path().join("greeter.proto"), GREETER).unwrap();
         std::fs::write(out.path().join("chancery.old.v1.rs"), "").unwrap();
         regenerate(protos.path(), out.path()).unwrap();

@@ -62,7 +62,9 @@ pub fn unmarked_secrets(pool: &DescriptorPool) -> Vec<String> {
 
 /// Returns the secret fields of a message and of the messages that it contains.
 pub fn reachable_secrets(message: MessageDescriptor) -> BTreeSet<String> {
-    let (mut pending, mut seen, mut secrets) = (vec![message], BTreeSet::new(), BTreeSet::new());
+    let mut pending = vec![message];
+    let mut seen = BTreeSet::new();
+    let mut secrets = BTreeSet::new();
     while let Some(message) = pending.pop() {
         if seen.insert(message.full_name().to_owned()) {
             secrets.extend(message.fields().filter(is_secret).map(|field| field.name().to_owned()));
@@ -80,7 +82,8 @@ pub fn debug_impl(message: &MessageDescriptor) -> String {
          fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {{\n        f.debug_struct(\"{name}\")\n"
     );
     for field in message.fields().filter(|f| !is_in_declared_oneof(f)) {
-        let (label, ident) = (field.name(), ident(field.name()));
+        let label = field.name();
+        let ident = ident(field.name());
         let has_length = !field.is_list()
             && field.containing_oneof().is_none()
             && matches!(field.kind(), Kind::Bytes | Kind::String);

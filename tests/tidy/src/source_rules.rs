@@ -101,13 +101,15 @@ impl SleepFinder<'_> {
     /// Visits an item's contents. An attribute that mentions `test` (`#[test]`, `#[cfg(test)]`, `#[tokio::test]`) marks
     /// them as test code.
     fn within_item(&mut self, attributes: &[syn::Attribute], visit: impl FnOnce(&mut Self)) {
-        let (was_in_test, was_in_loop) = (self.in_test, self.in_loop);
+        let was_in_test = self.in_test;
+        let was_in_loop = self.in_loop;
         // With a paused clock, a sleep takes no real time.
         let paused = attributes.iter().any(|a| attribute_mentions(a, "start_paused"));
         self.in_test = !paused && (was_in_test || attributes.iter().any(|a| attribute_mentions(a, "test")));
         self.in_loop = false;
         visit(self);
-        (self.in_test, self.in_loop) = (was_in_test, was_in_loop);
+        self.in_test = was_in_test;
+        self.in_loop = was_in_loop;
     }
 
     fn within_loop(&mut self, visit: impl FnOnce(&mut Self)) {

@@ -114,7 +114,8 @@ fn cases() -> Vec<Case> {
 
 fn vector(case: &Case, files: &mut VectorFiles) -> Vector {
     let Case { name, algorithm, kind, is_xaes, key_id, version, namespace, context, aad, plaintext } = case;
-    let (material, salt) = (material(), salt(name));
+    let material = material();
+    let salt = salt(name);
     let pairs: Vec<_> = context.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
     let plaintext_bytes = match plaintext {
         Plaintext::Inline(bytes) => bytes.clone(),
@@ -186,7 +187,8 @@ fn encrypt_case(case: &Case, plaintext_bytes: &[u8], salt: [u8; 32]) -> (Vec<u8>
         encryptor.finish(&mut out).expect("finish should succeed");
         out
     };
-    let (secret, wrapped) = (crypto::Secret::from_bytes(data_key()), wrap(&material, &data_key()));
+    let secret = crypto::Secret::from_bytes(data_key());
+    let wrapped = wrap(&material, &data_key());
     let mut out = Vec::new();
     let file = match case.kind {
         Kind::Unary => return (encrypt(&material, salt, plaintext_bytes), None),

@@ -465,7 +465,8 @@ impl ProviderConfig {
         if authenticated_at.is_some_and(|at| now.after(PROVIDER_CLOCK_SKEW_MAX) < at) {
             return Err("the token's `auth_time` or `iat` is in the future".into());
         }
-        let (email, is_verified) = (single(&claims, "email"), is_verified("email"));
+        let email = single(&claims, "email");
+        let is_verified = is_verified("email");
         let subject_ids = [single(&claims, "sub"), email.filter(|_| is_verified)];
         let unverified_email = email.filter(|_| !is_verified);
         let authentication = Authentication {

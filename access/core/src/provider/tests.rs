@@ -81,7 +81,8 @@ fn each_kind_of_token_is_accepted_only_for_its_purpose() {
         (json!({}), json!({"_claim_names": {"groups": "src1"}}), [false; 3]),
         (json!({}), json!({"groups": "g".repeat(USER_GROUPS_BYTES_MAX + 1)}), [false; 3]),
     ] {
-        let (provider, token) = (&fixture.provider, fixture.sign(&header, &claims));
+        let provider = &fixture.provider;
+        let token = fixture.sign(&header, &claims);
         let accepted = [
             provider.verify_user(&name(), &token, &["cli"], NOW).is_ok(),
             provider.verify_id_token(&name(), &token, None, NOW).is_ok(),
@@ -96,7 +97,8 @@ fn each_kind_of_token_is_accepted_only_for_its_purpose() {
 #[test]
 fn claims_map_to_a_user() {
     let mut fixture = Fixture::new();
-    (fixture.provider.username_claim, fixture.provider.groups_claim) = ("email".to_owned(), "realm/roles".to_owned());
+    fixture.provider.username_claim = "email".to_owned();
+    fixture.provider.groups_claim = "realm/roles".to_owned();
     fixture.provider.required_claims = vec!["scope=read".to_owned(), "ref=refs/tags/*".to_owned()];
     let claims = |git_ref: &str, verified: Value| {
         json!({
@@ -221,7 +223,8 @@ fn an_email_address_must_be_verified() {
             (json!({"email_verified": "False"}), [false; 2]),
             (json!({"email_verified": 0}), [false; 2]),
         ] {
-            (claims["email"], claims["https://example.org/email"]) = (json!("a@corp"), json!("a@corp"));
+            claims["email"] = json!("a@corp");
+            claims["https://example.org/email"] = json!("a@corp");
             let accepted = [true, false].map(|is_required| {
                 fixture.provider = ProviderConfig { requires_verified_email: Some(is_required), ..provider.clone() };
                 fixture.user(&claims).is_ok()
@@ -236,7 +239,8 @@ fn an_email_address_must_be_verified() {
 #[test]
 fn login_role_accepts_an_unconfirmed_email_address_only_if_its_provider_opts_out() {
     let mut fixture = Fixture::new();
-    let (audiences, required_claims) = (vec!["cli".to_owned()], vec!["email=a@corp".to_owned()]);
+    let audiences = vec!["cli".to_owned()];
+    let required_claims = vec!["email=a@corp".to_owned()];
     let conditions = JwtConditions { audiences, required_claims, ..JwtConditions::default() };
     let token = fixture.sign(&json!({}), &json!({"email": "a@corp"}));
     for (is_required, expected) in [(Some(false), true), (Some(true), false), (None, false)] {
@@ -248,7 +252,8 @@ fn login_role_accepts_an_unconfirmed_email_address_only_if_its_provider_opts_out
 #[test]
 fn star_accepts_any_issuer_or_audience_for_a_login_role() {
     let mut fixture = Fixture::new();
-    let (own, token) = (fixture.provider.url.clone(), fixture.sign(&json!({}), &json!({"iss": "other"})));
+    let own = fixture.provider.url.clone();
+    let token = fixture.sign(&json!({}), &json!({"iss": "other"}));
     for (url, audience, expected) in [("*", "*", true), ("*", "absent", false), (own.as_str(), "*", false)] {
         fixture.provider.url = url.to_owned();
         let conditions = JwtConditions { audiences: vec![audience.to_owned()], ..JwtConditions::default() };
@@ -283,7 +288,8 @@ fn user_info_supplies_only_missing_claims_of_the_same_user() {
         ..fixture.provider
     };
     let info = json!({"sub": "alice", "email": "a@corp", "email_verified": true, "groups": ["g"], "amr": ["mfa"]});
-    let (verified, none) = (json!({"email": "b@corp", "email_verified": true}), Value::Null);
+    let verified = json!({"email": "b@corp", "email_verified": true});
+    let none = Value::Null;
     for (claims, user_info, expected) in [
         (json!({}), &info, Ok("a@corp 1")),
         (verified.clone(), &info, Ok("b@corp 1")),

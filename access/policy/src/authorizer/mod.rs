@@ -287,7 +287,8 @@ fn counts_for(rule: &Rule, principal: &Principal) -> bool {
 /// Combines the outcomes of statements in ID order: the first error, else the first `forbid`, else the first `permit`.
 /// Cedar alone would ignore a statement that fails, even a `forbid`.
 fn combine<'a>(outcomes: impl Iterator<Item = (&'a Rule, Outcome)>) -> Decision {
-    let (mut forbid, mut permit) = (None, None);
+    let mut forbid = None;
+    let mut permit = None;
     for (rule, outcome) in outcomes {
         match outcome {
             Err(message) => return Decision::Error { policy: Arc::clone(&rule.id), message: message.into() },

@@ -94,7 +94,8 @@ impl Authorizer {
                 declared.principals.contains(&principal.uid.kind) && declared.resources.contains(&resource.uid.kind)
             })
         };
-        let (mut actions, mut has_policy) = (BTreeSet::new(), false);
+        let mut actions = BTreeSet::new();
+        let mut has_policy = false;
         for rule in self.sets().flat_map(PolicySet::rules) {
             if rule.principal.matches(&principal) && rule.resource.matches(&resource) {
                 has_policy |= !rule.id.starts_with("roles/");

@@ -153,7 +153,8 @@ impl Generator {
 
     fn resource(&mut self) -> Resource {
         let namespace: NamespaceName = self.pick(&["pay", "pay", "web"]).parse().expect("valid name");
-        let (name, labels) = (self.pick(&["cards", "api"]), self.labels());
+        let name = self.pick(&["cards", "api"]);
+        let labels = self.labels();
         match self.below(6) {
             0 => Resource::Cluster,
             1 => Resource::Namespace(namespace),
@@ -212,7 +213,8 @@ impl Generator {
                 settings.role = self.pick(&[None, Some(Role::Auditor)]);
             }
             16 => {
-                let (method, path) = (self.pick(&["GET", "PUT"]), self.pick(&["/api/a", "/admin"]));
+                let method = self.pick(&["GET", "PUT"]);
+                let path = self.pick(&["/api/a", "/admin"]);
                 context.http = Some(HttpRequest { method: method.to_owned(), path: path.to_owned() });
             }
             17 => context.port = self.pick(&[None, Some(80), Some(443)]),
@@ -270,7 +272,8 @@ fn cached_decisions_equal_plain_cedar() {
     let mut generator = Generator(0x5eed_cafe_f00d_0001);
     let mut statements: [Vec<String>; 2] = std::array::from_fn(|_| (0..5).map(|_| generator.statement()).collect());
     let mut request = generator.request(Action::Encrypt);
-    let (mut outcomes, mut hits) = ([0_usize; 4], 0_usize);
+    let mut outcomes = [0_usize; 4];
+    let mut hits = 0_usize;
     for _ in 0..100 {
         // The first request after this change repeats the last one before it.
         for list in &mut statements {

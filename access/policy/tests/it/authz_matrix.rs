@@ -86,7 +86,8 @@ fn resources() -> [(char, Resource); 6] {
 #[test]
 fn authorization_matrix_matches_reviewed_file() {
     let authorizer = Authorizer::new(Arc::new(PolicySet::compile(None, &[])), None);
-    let (columns, resources) = (columns(), resources());
+    let columns = columns();
+    let resources = resources();
     let mut table = PREFACE.to_owned();
     for (number, (principal, binding)) in columns.iter().enumerate() {
         let role = binding.as_ref().map(|binding| format!("{} in {}", binding.role, binding.scope));

@@ -29,12 +29,14 @@ fn authorizer(cluster: &str, pay: &str) -> Authorizer {
 }
 
 fn key(parent: &str) -> Resource {
-    let (name, labels) = ("cards".parse().expect("valid name"), Labels::new([("env", "prod")]).expect("valid labels"));
+    let name = "cards".parse().expect("valid name");
+    let labels = Labels::new([("env", "prod")]).expect("valid labels");
     Resource::Key { namespace: namespace(parent), name, labels, algorithm: "aes-256-gcm".to_owned() }
 }
 
 fn request(principal: &str, roles: &[Role], action: Action, resource: Resource) -> Request {
-    let (principal, roles) = (Principal::parse(principal).expect("valid principal"), roles.iter().copied().collect());
+    let principal = Principal::parse(principal).expect("valid principal");
+    let roles = roles.iter().copied().collect();
     Request { principal, groups: BTreeSet::new(), roles, action, resource, context: Context::default() }
 }
 
@@ -191,7 +193,8 @@ fn label_scope_must_match_before_and_after_a_change() {
 
 #[test]
 fn viewer_reads_everything_except_what_callers_did() {
-    let (auditor, viewer) = (roles::actions(Role::Auditor), roles::actions(Role::Viewer));
+    let auditor = roles::actions(Role::Auditor);
+    let viewer = roles::actions(Role::Viewer);
     assert!(viewer.is_subset(&auditor));
     let withheld = "ListRecords TailRecords SearchRecords GetHead GetInclusionProof GetConsistencyProof ReadLeaves \
                     ListFindings GetFinding ListResponses ListSignals GetServiceGraph GetBudgetSuggestion \

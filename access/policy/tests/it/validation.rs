@@ -76,7 +76,8 @@ fn forbid(actions: &str, condition: &str) -> String {
 
 #[test]
 fn attribute_that_is_never_set_is_rejected() {
-    let (names, ttl) = (r#"context.settings.names.contains("a.example")"#, "context has settings.ttl");
+    let names = r#"context.settings.names.contains("a.example")"#;
+    let ttl = "context has settings.ttl";
     for (actions, condition, reason) in [
         ("CreateKey", names, "never set for CreateKey"),
         ("CreateCertificate GrantRole", names, "never set for GrantRole"),
@@ -273,7 +274,8 @@ fn hostile_policies_are_rejected() {
 #[test]
 fn deepest_policies_work_on_a_small_stack() {
     on_small_stack(|| {
-        let (nesting, depth) = (POLICY_NESTING_MAX - 1, POLICY_DEPTH_MAX - 10);
+        let nesting = POLICY_NESTING_MAX - 1;
+        let depth = POLICY_DEPTH_MAX - 10;
         let conditions = [
             format!("{}context.mfa{}", "!(".repeat(nesting), ")".repeat(nesting)),
             format!("{}!context.mfa", "context.mfa || ".repeat(depth)),

@@ -80,7 +80,8 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
                 }
                 schedule.next_on_request = Some(now + PROVIDER_KEYS_REFETCH_INTERVAL.to_std());
             }
-            (schedule.revision, schedule.is_running) = (Some(revision), true);
+            schedule.revision = Some(revision);
+            schedule.is_running = true;
             refreshes.push(refresh(&node, &unsealed, owner, is_due, request));
         }
         drop(state);
@@ -88,7 +89,8 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
             Some((owner, succeeded)) = refreshes.next() => {
                 let delay = if succeeded { ISSUER_KEYS_REFRESH_INTERVAL } else { BUNDLE_REFRESH_MIN };
                 let schedule = schedules.entry(owner).or_default();
-                (schedule.next, schedule.is_running) = (Some(Instant::now() + delay.to_std()), false);
+                schedule.next = Some(Instant::now() + delay.to_std());
+                schedule.is_running = false;
             }
             is_running = next_leader_tick(&unsealed, TICK_INTERVAL) => {
                 if !is_running {

@@ -54,7 +54,8 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>, config: Po
         errors: Map::new(),
         refused_since: BTreeMap::new(),
     };
-    let (mut delay, mut last_error) = (Duration::ZERO, None);
+    let mut delay = Duration::ZERO;
+    let mut last_error = None;
     while next_leader_tick(&unsealed, delay).await {
         let Some(result) = unsealed.stop.run_until_cancelled(Box::pin(poller.poll())).await else { return };
         delay = if result == Ok(true) { Duration::ZERO } else { config.interval };
@@ -160,7 +161,8 @@ impl Poller<'_> {
         };
         if !self.refused_since.contains_key(id) {
             let reason = verify_event(&self.unsealed.state(), provider, token).err();
-            let (event, reason) = (fetch_error(id), fetch_error(reason.as_ref().unwrap_or(&refusal.message)));
+            let event = fetch_error(id);
+            let reason = fetch_error(reason.as_ref().unwrap_or(&refusal.message));
             tracing::warn!(%provider, event, reason, "refused a polled security event");
             self.metrics.refused.inc();
         }

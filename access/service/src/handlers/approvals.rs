@@ -38,7 +38,8 @@ impl Mutation<AccessFeature> for wire::ApproveRequest {
     request_fields!(dry);
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (spki, signature) = (self.spki.clone(), self.signature.clone());
+        let spki = self.spki.clone();
+        let signature = self.signature.clone();
         Ok(Command::Approval(ApprovalCommand::Approve { approval: parse_name(&self.name)?, spki, signature }))
     }
 
@@ -86,7 +87,8 @@ impl Query<AccessFeature> for wire::GetApprovalRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::Approval, Detail), Refusal> {
-        let (state, caller) = (&context.state, context.caller);
+        let state = &context.state;
+        let caller = context.caller;
         if caller.authorization.allowed_action() != Some(Action::GetApproval)
             && !is_requester(state, &self.name, caller)
         {
@@ -105,7 +107,8 @@ impl Query<AccessFeature> for wire::ListApprovalsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| text.parse().ok())?;
         let size = page::size(self.page_size)?;
-        let (state, now) = (&context.state, effective_time(&context.state));
+        let state = &context.state;
+        let now = effective_time(&context.state);
         let listing = list_page(&self.filter, "chancery.cluster.v1.Approval", size, after, |after, size| {
             let page = state.approvals(after.copied().map(Revision), size, now);
             let next = page.next.map(|id| id.0);

@@ -54,7 +54,8 @@ impl Query<AccessFeature> for wire::EvaluatePoliciesRequest {
             return Err(Refusal::new(Reason::LimitExceeded, text));
         }
         let detail = Detail::new().count("items", self.requests.len() as u64);
-        let (unsealed, state) = (context.node.unsealed()?, context.state.clone());
+        let unsealed = context.node.unsealed()?;
+        let state = context.state.clone();
         let failed = || Refusal::new(Reason::Internal, "the evaluation was interrupted");
         let turn = POLICY_QUEUE.wait(parent.as_ref()).await;
         let task = tokio::task::spawn_blocking(move || {
@@ -181,7 +182,8 @@ fn build_request(
 ) -> Result<(Request, Target), Refusal> {
     let (principal, action, resource) =
         hypothetical::parse(&given.principal, &given.action, &given.resource).map_err(Refusal::invalid)?;
-    let (principal, resource) = (state.canonical_principal(principal), resource.with_owner(state.path_prefixes()));
+    let principal = state.canonical_principal(principal);
+    let resource = resource.with_owner(state.path_prefixes());
     if let Some(namespace) = parent
         && resource.namespace().as_ref() != Some(namespace)
     {

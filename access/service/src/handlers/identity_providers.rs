@@ -29,8 +29,8 @@ impl Mutation<AccessFeature> for wire::SetIdentityProviderRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let requested = requested(self)?;
-        let (name, mut provider) =
-            (resource_name::identity_provider(&requested.name)?, Box::new(from_wire(requested.clone())?));
+        let name = resource_name::identity_provider(&requested.name)?;
+        let mut provider = Box::new(from_wire(requested.clone())?);
         let old = context.state.identity_provider(&name).map(|row| &row.config);
         fill_in_name_rules(&mut provider, old);
         if provider.lowercases_names() && !old.is_some_and(ProviderConfig::lowercases_names) {
@@ -79,7 +79,8 @@ impl Query<AccessFeature> for wire::ListIdentityProvidersRequest {
             context.state.providers_after(after, size).map(|(name, row)| to_wire(&context.state, name, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
-        let (next_page_token, audience) = (page::token(page.next), context.unsealed.cluster.audience());
+        let next_page_token = page::token(page.next);
+        let audience = context.unsealed.cluster.audience();
         Ok((wire::ListIdentityProvidersResponse { identity_providers: page.items, next_page_token, audience }, detail))
     }
 }

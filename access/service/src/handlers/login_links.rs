@@ -104,7 +104,8 @@ impl Mutation<AccessFeature> for wire::RedeemLoginLinkRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let id = context.caller.token.ok_or_else(rejected)?;
         let (token, grant) = reveal(context, id, self.validate_only)?;
-        let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());
+        let expire_time = time::timestamp(grant.expires);
+        let principal = grant.principal.to_string();
         Ok(wire::RedeemLoginLinkResponse { token, name: token_name(id), expire_time, principal })
     }
 }

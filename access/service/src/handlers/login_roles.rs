@@ -106,7 +106,9 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (state, name, is_imported) = (context.state, parse_name(&self.name)?, !self.secret_id.is_empty());
+        let state = context.state;
+        let name = parse_name(&self.name)?;
+        let is_imported = !self.secret_id.is_empty();
         let (role, principal) = find(state, &name)?;
         if !self.certificate.is_empty() {
             return certificate_command(self, principal, effective_time(state));
@@ -126,7 +128,8 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
             Some(ttl) => AccessTokenCommand::CreateRenewable { id, token, ttl, max_expires: Time::NEVER },
             None => AccessTokenCommand::Create { id, token },
         };
-        let (expires, authentication) = (effective_time(state).after(ttl), Authentication::login_role());
+        let expires = effective_time(state).after(ttl);
+        let authentication = Authentication::login_role();
         if self.fixed_token && is_imported {
             return Err(Refusal::invalid("a token cannot be imported: give the program a new one"));
         }
@@ -206,7 +209,8 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginResponse, Refusal> {
         let id = derive_id(context);
         let (token, grant) = reveal(context, id, self.validate_only)?;
-        let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());
+        let expire_time = time::timestamp(grant.expires);
+        let principal = grant.principal.to_string();
         Ok(wire::LoginResponse { token, name: token_name(id), expire_time, principal })
     }
 }
@@ -223,8 +227,10 @@ fn certificate_command(
     let validity = ca::keys::validity(&request.certificate)
         .map_err(|_| Refusal::invalid("`certificate` must be one X.509 certificate in DER"))?;
     let ttl = parse_ttl(request.ttl.as_ref(), CLIENT_CERTIFICATE_TTL_MAX, CLIENT_CERTIFICATE_TTL_MAX)?;
-    let (secret_hash, expires) = (sha256(&request.certificate), validity.end.min(now.after(ttl)));
-    let (authentication, origin) = (Authentication::login_role(), TokenOrigin::Certificate);
+    let secret_hash = sha256(&request.certificate);
+    let expires = validity.end.min(now.after(ttl));
+    let authentication = Authentication::login_role();
+    let origin = TokenOrigin::Certificate;
     let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
     Ok(AccessTokenCommand::Create { id: certificate_id(&secret_hash), token }.into())
 }
@@ -404,7 +410,8 @@ fn from_wire(name: &LoginRoleName, role: wire::LoginRole) -> Result<LoginRoleSet
 
 fn to_wire(state: &State, name: &LoginRoleName, row: &LoginRole) -> wire::LoginRole {
     let settings = &row.settings;
-    let (method, jwt) = (settings.method.as_ref(), settings.jwt());
+    let method = settings.method.as_ref();
+    let jwt = settings.jwt();
     let role = |applies: bool| method.filter(|_| applies).map(|method| method.role.clone()).unwrap_or_default();
     let conditions = jwt.map(|jwt| jwt.conditions.clone()).unwrap_or_default();
     wire::LoginRole {

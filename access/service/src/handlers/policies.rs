@@ -167,7 +167,8 @@ async fn validate<S: std::ops::Deref<Target = State> + Send>(
     read_state: impl Future<Output = Result<S, Refusal>> + Send,
 ) -> Result<Revision, Refusal> {
     let change = Change::parse(request)?;
-    let (namespace, changed) = (change.namespace.clone(), change.set.keys().cloned().collect::<BTreeSet<_>>());
+    let namespace = change.namespace.clone();
+    let changed = change.set.keys().cloned().collect::<BTreeSet<_>>();
     // An admin must be able to replace the cluster's policies, and to delete a tenant's, however busy the queue is.
     let must_wait = namespace.is_some() && !change.set.is_empty();
     let turn = if must_wait { Some(POLICY_QUEUE.wait(namespace.as_ref()).await) } else { None };

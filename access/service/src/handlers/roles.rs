@@ -84,7 +84,8 @@ impl Query<AccessFeature> for wire::ListBindingsRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListBindingsResponse, Detail), Refusal> {
         let state: &State = &context.state;
-        let (namespace, now) = (context.target.containing_namespace(), effective_time(state));
+        let namespace = context.target.containing_namespace();
+        let now = effective_time(state);
         if let Some(name) = namespace {
             state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         }
@@ -122,7 +123,8 @@ pub(super) fn check_may_manage_admin(
 
 fn check_may_change(context: &MutationContext<'_>, binding: &Binding) -> Result<(), Refusal> {
     if context.caller.is_from_login_link() && !login_link::allows_binding(binding.role, &binding.scope) {
-        let (role, scope) = (binding.role.as_str(), &binding.scope);
+        let role = binding.role.as_str();
+        let scope = &binding.scope;
         let text = format!("the session of a login link cannot grant or revoke `{role}` in `{scope}`");
         return Err(Refusal::new(Reason::PermissionDenied, format!("{text}: {}", login_link::ADVICE)));
     }
@@ -166,7 +168,9 @@ fn page_token(binding: &Binding) -> String {
 
 fn parse_page_token(text: &str) -> Option<Binding> {
     let mut parts = text.splitn(3, '\n').map(str::to_owned);
-    let (role, scope, principal) = (parts.next()?, parts.next()?, parts.next()?);
+    let role = parts.next()?;
+    let scope = parts.next()?;
+    let principal = parts.next()?;
     cluster::parse_binding(Some(&wire::Binding { principal, role, scope, ..Default::default() })).ok()
 }
 

@@ -113,7 +113,8 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginResponse, Refusal> {
         let id = context.caller.token.ok_or_else(|| Refusal::new(Reason::Internal, "the login has no ID"))?;
         let (token, grant) = reveal(context, id, self.validate_only)?;
-        let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());
+        let expire_time = time::timestamp(grant.expires);
+        let principal = grant.principal.to_string();
         Ok(wire::LoginResponse { token, name: token_name(id), expire_time, principal })
     }
 }
@@ -144,7 +145,8 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (caller, (ttl, max_ttl)) = (context.caller, access_token_ttls(self)?);
+        let caller = context.caller;
+        let (ttl, max_ttl) = access_token_ttls(self)?;
         let Some(max_ttl) = max_ttl else {
             let id = derive_id(context);
             let token = access_token_grant(context, id, ttl)?;
@@ -162,7 +164,8 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let id = derive_id(context);
         let (token, grant) = reveal(context, id, self.validate_only)?;
-        let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());
+        let expire_time = time::timestamp(grant.expires);
+        let principal = grant.principal.to_string();
         Ok(wire::CreateAccessTokenResponse { token, name: token_name(id), expire_time, principal })
     }
 }
@@ -174,7 +177,9 @@ impl Query<AccessFeature> for wire::CreateAwsCredentialsRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::AwsCredentials, Detail), Refusal> {
-        let (state, caller, now) = (&context.state, context.caller, effective_time(&context.state));
+        let state = &context.state;
+        let caller = context.caller;
+        let now = effective_time(&context.state);
         let (origin, latest_expiry) = match parent_token(state, caller)? {
             Some((id, parent)) => (TokenOrigin::Parent(id), parent.expires()),
             None => match caller.token_origin(state).ok_or_else(cannot_create_tokens)? {
@@ -217,7 +222,8 @@ impl Mutation<AccessFeature> for wire::RenewAccessTokenRequest {
     /// Some programs renew before every call. A periodic token gets at most 100 log entries in a period, or one a
     /// minute if that is more.
     fn redundant_response(&self, state: &State, caller: &Caller) -> Option<wire::AccessToken> {
-        let (id, now) = (caller.token?, effective_time(state));
+        let id = caller.token?;
+        let now = effective_time(state);
         let row = state.access_token(&id)?;
         let gain = now.after(row.period()?).since(row.expires());
         (gain < Millis(row.period()?.0 / 100).min(RENEWAL_INTERVAL_MAX)).then(|| to_wire(id, row, now))
@@ -410,7 +416,8 @@ pub(super) fn renewable_command(
     ttl: Millis,
     max_expires: Time,
 ) -> Result<Command, Refusal> {
-    let (id, expires) = (derive_id(context), effective_time(context.state).after(ttl).min(max_expires));
+    let id = derive_id(context);
+    let expires = effective_time(context.state).after(ttl).min(max_expires);
     let secret_hash = sha256(context.keyring.token_secret(context.state.root_epoch(), id)?.expose());
     let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
     Ok(Command::AccessToken(AccessTokenCommand::CreateRenewable { id, token, ttl, max_expires }))
@@ -532,7 +539,8 @@ pub(super) fn token_name(id: TokenId) -> String {
 }
 
 fn to_wire(id: TokenId, row: &rows::AccessToken, now: Time) -> wire::AccessToken {
-    let (grant, kind) = (&row.grant, row.grant.kind());
+    let grant = &row.grant;
+    let kind = row.grant.kind();
     let credential = if kind == AccessTokenKind::Created { grant.authentication.kind.as_str() } else { "" };
     wire::AccessToken {
         name: token_name(id),

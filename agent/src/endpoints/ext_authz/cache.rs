@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn cache_is_bounded_and_tied_to_its_source() {
-        let (cache, source) = (VerificationCache::<u8, usize>::default(), Arc::new(0));
+        let cache = VerificationCache::<u8, usize>::default();
+        let source = Arc::new(0);
         let hash = |number: usize| crypto::hash::sha256(&number.to_be_bytes());
         for number in 0..=MESH_CACHE_ENTRIES_MAX {
             cache.insert(&source, hash(number), Arc::new(number));

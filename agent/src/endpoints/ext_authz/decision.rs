@@ -195,7 +195,8 @@ fn end_user(
         return Ok(None);
     };
     record.user = Some(verified.user.clone());
-    let (principal, authentication) = (Principal::User(verified.user.clone()), &verified.authentication);
+    let principal = Principal::User(verified.user.clone());
+    let authentication = &verified.authentication;
     let signals = policy.signals_of(&principal, authentication);
     if let Some(reason) = signals.rejects(authentication) {
         return Err(Denial::User(reason));

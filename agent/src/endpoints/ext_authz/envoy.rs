@@ -25,7 +25,8 @@ impl Authorization for AuthorizationService {
         let process = request_peer(&request)?;
         let attestation = request.extensions().get::<Arc<ProxyAttestation>>().map(Arc::clone).unwrap_or_default();
         let attributes = request.into_inner().attributes.unwrap_or_default();
-        let (client, listener) = (attributes.source.unwrap_or_default(), attributes.destination.unwrap_or_default());
+        let client = attributes.source.unwrap_or_default();
+        let listener = attributes.destination.unwrap_or_default();
         let http = attributes.request.and_then(|request| request.http);
         let [authorization, forwarded_certificates] = ["authorization", FORWARDED_CERTIFICATES]
             .map(|name| http.as_ref().map(|http| header(http, name)).unwrap_or_default());

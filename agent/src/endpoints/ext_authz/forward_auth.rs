@@ -35,7 +35,9 @@ pub(crate) async fn serve_forward_auth(socket: Socket, limiter: ConnectionLimite
 
 async fn serve_connection(stream: LimitedStream<UnixStream>, info: ConnectionInfo, enforcer: Arc<Enforcer>) {
     let service = service_fn(move |request: Request<Incoming>| {
-        let (enforcer, info, headers) = (Arc::clone(&enforcer), info.clone(), request.into_parts().0.headers);
+        let enforcer = Arc::clone(&enforcer);
+        let info = info.clone();
+        let headers = request.into_parts().0.headers;
         async move { Ok::<_, Infallible>(http_response(check_request(&enforcer, &info, &headers).await)) }
     });
     let connection = http1::Builder::new()

@@ -32,7 +32,8 @@ pub fn normalize_path(target: &str) -> Option<String> {
         return None;
     }
     let mut segments: Vec<String> = Vec::new();
-    let (mut has_empty_segment, mut ends_with_slash) = (false, false);
+    let mut has_empty_segment = false;
+    let mut ends_with_slash = false;
     for raw in path.strip_prefix('/')?.split('/') {
         let segment = normalize_segment(raw)?;
         ends_with_slash = matches!(segment.as_str(), "" | "." | "..");

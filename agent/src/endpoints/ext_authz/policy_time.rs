@@ -57,7 +57,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_decisions_delay_only_their_namespace() {
-        let (limit, names) = (PolicyTime::new(), ["evil", "pay"].map(|name| NamespaceName::parse(name).unwrap()));
+        let limit = PolicyTime::new();
+        let names = ["evil", "pay"].map(|name| NamespaceName::parse(name).unwrap());
         // The clock advances when the future is first polled.
         let slow = || advance(Duration::from_millis(500)).now_or_never();
         let started = Instant::now();

@@ -92,7 +92,8 @@ fn always_denied(status: u16, reason: &str) -> Summary {
 impl Ca {
     fn new(name: &str) -> Self {
         let trust_domain = TrustDomain::parse(name).expect("valid name");
-        let (signer, jwt_signer) = (P256Signer::generate(), P256Signer::generate());
+        let signer = P256Signer::generate();
+        let jwt_signer = P256Signer::generate();
         let root = ca::generate_authority(NodeId(1), &trust_domain, &signer, serial(), START).expect("generates");
         let authority =
             Authority::generated(NodeId(1), root.into_der(), jwt_signer.public_point(), &trust_domain, START);
@@ -166,7 +167,8 @@ impl World {
     fn new() -> Self {
         let ca = Ca::new("td");
         let snapshot = snapshot(&ca, false, None);
-        let (federates_with, caches) = (BTreeSet::new(), Caches::default());
+        let federates_with = BTreeSet::new();
+        let caches = Caches::default();
         let mut world = Self { ca, snapshot, policy: Err("no_policy"), federates_with, caches, now: START };
         world.set_policy(Vec::new());
         world
@@ -175,7 +177,8 @@ impl World {
     fn set_policy(&mut self, changes: Vec<MeshChange>) {
         let mut provider = ProviderConfig::new(ISSUER_URL, &self.ca.bundle().oidc_jwks_json());
         provider.mesh_audiences = vec!["shop".to_owned()];
-        (provider.ignores_username_case, provider.requires_verified_email) = (Some(false), Some(false));
+        provider.ignores_username_case = Some(false);
+        provider.requires_verified_email = Some(false);
         let report = PostureReport { posture: Posture { secure_boot: true, ..Posture::default() }, reported_at: START };
         let mut all = vec![
             MeshChange::IdentityProvider(corp(), Some(Box::new(provider))),
@@ -280,7 +283,8 @@ fn policy_sees_method_normalized_path_and_posture() {
 #[test]
 fn policy_sees_address_risk_and_device_compliance() {
     let mut world = World::new();
-    let (svid, token) = (world.ca.certificate(), world.ca.bearer(ISSUER_URL, "shop"));
+    let svid = world.ca.certificate();
+    let token = world.ca.bearer(ISSUER_URL, "shop");
     assert_eq!(world.check(&svid, "HEAD /", ""), allowed("local"));
     let user = Principal::User(UserId::new(corp(), &world.ca.id("alice").to_string()).expect("valid name"));
     let high_risk = Signals { risk: RiskLevel::High, ..Signals::default() };
@@ -329,7 +333,8 @@ fn verified_peer_is_denied_once_expired_revoked_or_tainted() {
 
 #[test]
 fn foreign_peer_needs_federation_and_has_no_posture() {
-    let (mut world, foreign) = (World::new(), Ca::new("other"));
+    let mut world = World::new();
+    let foreign = Ca::new("other");
     let svid = foreign.certificate();
     assert_eq!(world.read(&svid), always_denied(403, "foreign_trust_domain"));
     world.snapshot = snapshot(&world.ca, false, Some(&foreign));
@@ -351,7 +356,8 @@ fn external_peer_is_only_a_workload_and_can_be_quarantined() {
     const GATEWAY: &str = "spiffe://td/ns/shop/gateway";
     let mut world = World::new();
     let escaped = |name: &str| ca::certificate_pem(&external_certificate(name)).replace('\n', "%0A");
-    let (svid, invalid) = (escaped(GATEWAY), always_denied(403, "invalid_certificate"));
+    let svid = escaped(GATEWAY);
+    let invalid = always_denied(403, "invalid_certificate");
     let empty = Bundle::empty(world.ca.trust_domain.clone());
     let external = Bundle { roots: vec![external_certificate("root")], ..empty.clone() };
     let trust = Trust::new(world.ca.bundle(), empty).with_external(external);
@@ -384,7 +390,8 @@ fn external_peer_is_only_a_workload_and_can_be_quarantined() {
 
 #[test]
 fn end_user_belongs_to_the_provider_whose_key_signed_and_follows_its_rules() {
-    let (mut world, staging) = (World::new(), Ca::new("td"));
+    let mut world = World::new();
+    let staging = Ca::new("td");
     let svid = world.ca.certificate();
     let provider = ProviderConfig {
         mesh_audiences: vec!["Shop".to_owned()],
@@ -408,10 +415,12 @@ fn end_user_belongs_to_the_provider_whose_key_signed_and_follows_its_rules() {
 #[test]
 fn only_valid_token_of_mesh_provider_identifies_a_user() {
     let mut world = World::new();
-    let (svid, valid) = (world.ca.certificate(), world.ca.bearer(ISSUER_URL, "shop"));
+    let svid = world.ca.certificate();
+    let valid = world.ca.bearer(ISSUER_URL, "shop");
     // The header is `{"alg":"none"}`.
     let unsigned = format!("Bearer eyJhbGciOiJub25lIn0.{}.", valid.split('.').nth(1).expect("has claims"));
-    let (invalid, no_user) = (denied_if_enforcing(401, "invalid_token"), denied_if_enforcing(403, "no_permit"));
+    let invalid = denied_if_enforcing(401, "invalid_token");
+    let no_user = denied_if_enforcing(403, "no_permit");
     for (authorization, expected) in [
         (valid.clone(), allowed("write")),
         (valid.replace("Bearer", "bEARER "), allowed("write")),

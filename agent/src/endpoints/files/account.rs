@@ -23,7 +23,8 @@ impl Account {
     pub(super) fn lookup(text: &str) -> Result<Self, String> {
         if let Some((uid, gid)) = text.split_once(':') {
             let number = |text: &str| text.parse().map_err(|_| format!("`{text}` is not a number: expected uid:gid"));
-            let (uid, gid) = (number(uid)?, number(gid)?);
+            let uid = number(uid)?;
+            let gid = number(gid)?;
             return Ok(Self::new(uid, gid, &[]));
         }
         let result = match text.parse() {
@@ -59,8 +60,8 @@ mod tests {
 
     #[test]
     fn looks_up_users_by_name_and_number() {
-        let (root, by_uid) =
-            (Account::lookup("root").expect("should exist"), Account::lookup("0").expect("should exist"));
+        let root = Account::lookup("root").expect("should exist");
+        let by_uid = Account::lookup("0").expect("should exist");
         assert_eq!((root.uid, root.gid, root.selectors()), (0, 0, by_uid.selectors()));
         let numeric = Account::lookup("4001:4002").expect("uid:gid should need no account");
         let parse = |text: &str| Selector::parse(text).expect("valid selector");

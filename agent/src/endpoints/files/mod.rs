@@ -127,7 +127,8 @@ impl FileWriter {
         let result = tokio::task::spawn_blocking(move || this.write(content)).await;
         result.map_err(|join_error| join_error.to_string())??;
         if self.is_reload_pending() {
-            let (dir, id) = (self.delivery.directory.display(), &selected.identity.spiffe_id);
+            let dir = self.delivery.directory.display();
+            let id = &selected.identity.spiffe_id;
             tracing::info!(%dir, spiffe_id = %id, "updated the certificate files");
             self.reload.notify(&self.delivery.directory).await?;
             fs::remove_file(self.delivery.directory.join(RELOAD_MARKER_FILE))
@@ -152,7 +153,9 @@ impl FileWriter {
         matched: &[MatchedEntry<'_>],
         snapshot: &Snapshot,
     ) -> Result<FileSet, String> {
-        let (chain, key, local_bundle) = (svid.chain_pem(), svid.key_pem(), snapshot.bundle());
+        let chain = svid.chain_pem();
+        let key = svid.key_pem();
+        let local_bundle = snapshot.bundle();
         let bundles = std::iter::once(local_bundle).chain(federated_bundles(matched, snapshot));
         let bytes = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
         let key_and_chain = Zeroizing::new([key.as_bytes(), chain.as_bytes()].concat());
@@ -280,7 +283,8 @@ impl FileWriter {
 /// the program has been notified.
 pub(crate) async fn run_delivery(context: WorkloadContext, writer: FileWriter) {
     let writer = Arc::new(writer);
-    let (mut views, mut subscription) = (ViewReader::new(context.view.clone()), context.subscribers.subscribe());
+    let mut views = ViewReader::new(context.view.clone());
+    let mut subscription = context.subscribers.subscribe();
     let mut backoff = Backoff::default();
     loop {
         let latest = tokio::select! {

@@ -230,7 +230,8 @@ mod tests {
             server.slot().protect();
             (client, tokio::spawn(async move { tokio::io::AsyncReadExt::read_u8(&mut server).await }))
         };
-        let (mut flood, mut others) = (Vec::new(), Vec::new());
+        let mut flood = Vec::new();
+        let mut others = Vec::new();
         for index in 0..2_000 {
             flood.push(connect(1).await);
             if index % 50 == 0 {

@@ -79,7 +79,8 @@ impl<U: Upstream> WorkloadApi<U> {
         let matched = self.context.attest_and_match(peer, snapshot).await?;
         let is_requested =
             |item: &MatchedEntry<'_>| requested_id.as_ref().is_none_or(|id| *id == item.identity.spiffe_id);
-        let (mut svids, mut failure) = (Vec::new(), None);
+        let mut svids = Vec::new();
+        let mut failure = None;
         for (item, hint) in with_unique_hints(&matched).into_iter().filter(|(item, _)| is_requested(item)) {
             let admit = || self.context.rate_limits.admit_jwt(peer.uid(), &item.identity.spiffe_id, &audience);
             match self.jwt_svids.get(&item.workload, &item.identity, &audience, snapshot, admit).await {

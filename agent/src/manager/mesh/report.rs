@@ -55,7 +55,9 @@ pub(crate) async fn report_remaining<U: Upstream>(upstream: &U, mesh: &MeshHandl
 
 /// Acknowledges an update as soon as it is enforced, without waiting for a report of decisions. Never returns.
 async fn send_acknowledgments<U: Upstream>(upstream: &U, mesh: &MeshHandle) {
-    let (mut sequences, mut sent, mut backoff) = (mesh.0.to_acknowledge.subscribe(), 0, Backoff::default());
+    let mut sequences = mesh.0.to_acknowledge.subscribe();
+    let mut sent = 0;
+    let mut backoff = Backoff::default();
     loop {
         // `mesh` owns the sender, so the wait cannot fail.
         let acknowledged = sequences.wait_for(|sequence| *sequence != sent).await.map_or(sent, |sequence| *sequence);
@@ -73,7 +75,8 @@ async fn send_acknowledgments<U: Upstream>(upstream: &U, mesh: &MeshHandle) {
 }
 
 async fn report_decisions<U: Upstream>(upstream: &U, mesh: &MeshHandle, has_ticked: &AtomicBool) {
-    let (mut backoff, mut with_allowed) = (Backoff::default(), false);
+    let mut backoff = Backoff::default();
+    let mut with_allowed = false;
     loop {
         tokio::time::sleep(DENIAL_INTERVAL).await;
         with_allowed |= has_ticked.swap(false, Ordering::Relaxed);
@@ -89,7 +92,9 @@ async fn report_decisions<U: Upstream>(upstream: &U, mesh: &MeshHandle, has_tick
 
 async fn report_revisions<U: Upstream>(upstream: &U, mesh: &MeshHandle) {
     let enforced = || mesh.current().map(|policy| policy.revisions()).unwrap_or_default();
-    let (mut backoff, mut reported, mut due) = (Backoff::default(), BTreeMap::new(), Instant::now());
+    let mut backoff = Backoff::default();
+    let mut reported = BTreeMap::new();
+    let mut due = Instant::now();
     loop {
         tokio::time::sleep(DENIAL_INTERVAL).await;
         if mesh.0.is_new_stream.swap(false, Ordering::Relaxed) || Instant::now() >= due {

@@ -49,7 +49,8 @@ pub(crate) async fn keep_on_disk(cache: Arc<Cache>, mesh: MeshHandle, stop: Canc
 
 async fn keep_policy(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &CancellationToken) {
     let mut saved = restore_policy(cache, mesh, stop).await;
-    let (mut has_file, mut write_at) = (true, Instant::now());
+    let mut has_file = true;
+    let mut write_at = Instant::now();
     loop {
         let is_last = stop.is_cancelled();
         let current = mesh.0.policy.read().clone().ok();
@@ -63,7 +64,8 @@ async fn keep_policy(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &CancellationT
             newer_by > mesh.0.max_outage / REFRESHES_PER_OUTAGE || (!newer_by.is_zero() && (is_last || is_outage(mesh)))
         };
         if let Some(current) = current.filter(is_due).filter(|_| is_last || Instant::now() >= write_at) {
-            let (started, (policy, confirmed)) = (Instant::now(), current.clone());
+            let started = Instant::now();
+            let (policy, confirmed) = current.clone();
             has_file = true;
             if cache.update(CacheFile::Mesh, move || encode_policy(&policy, confirmed).map(Some)).await {
                 saved = Some(current);
@@ -79,7 +81,8 @@ async fn keep_policy(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &CancellationT
 
 /// Publishes and returns the saved policy, unless the cluster responds first.
 async fn restore_policy(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &CancellationToken) -> Option<Confirmed> {
-    let (cache, deadline) = (Arc::clone(cache), tokio::time::Instant::now() + CACHE_FALLBACK_TIMEOUT);
+    let cache = Arc::clone(cache);
+    let deadline = tokio::time::Instant::now() + CACHE_FALLBACK_TIMEOUT;
     let load = move || {
         let StoredPolicy { confirmed, trust_domain, changes } =
             cache.load(CacheFile::Mesh, |bytes| serde_json::from_slice(bytes).ok())?;
@@ -100,7 +103,8 @@ async fn restore_policy(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &Cancellati
 }
 
 fn encode_policy(policy: &MeshPolicy, confirmed: Duration) -> Result<SecretBytes, String> {
-    let ((trust_domain, changes), now) = (policy.to_changes(), Moment::now());
+    let (trust_domain, changes) = policy.to_changes();
+    let now = Moment::now();
     let age = Millis(u64::try_from(now.uptime.saturating_sub(confirmed).as_millis()).unwrap_or(u64::MAX));
     let confirmed = Moment { uptime: confirmed, wall: now.wall.before(age), ..now };
     encode(&StoredPolicy { confirmed, trust_domain, changes })
@@ -111,7 +115,8 @@ fn encode_policy(policy: &MeshPolicy, confirmed: Duration) -> Result<SecretBytes
 async fn keep_traffic(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &CancellationToken) {
     let loaded = cache.load(CacheFile::Traffic, decode_traffic);
     let (records, dropped) = loaded.unwrap_or_default();
-    let (mut saved, mut saved_at) = (count(&records, dropped), Instant::now());
+    let mut saved = count(&records, dropped);
+    let mut saved_at = Instant::now();
     // The start of each saved record's period. It moves when the record is reported.
     let mut saved_starts = starts(&records);
     {
@@ -122,12 +127,14 @@ async fn keep_traffic(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &Cancellation
     let mut pause = WRITE_INTERVAL_MIN;
     loop {
         let is_last = stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none();
-        let (started, is_all) = (Instant::now(), is_last || is_outage(mesh));
+        let started = Instant::now();
+        let is_all = is_last || is_outage(mesh);
         let unreported = {
             let counts = mesh.0.traffic.lock();
             if is_all { (counts.unreported(), counts.dropped) } else { (counts.held(), 0) }
         };
-        let (count, starts) = (count(&unreported.0, unreported.1), starts(&unreported.0));
+        let count = count(&unreported.0, unreported.1);
+        let starts = starts(&unreported.0);
         // After a crash, a file with counts that have been reported would repeat them.
         let is_outdated = !saved_starts.is_subset(&starts);
         let is_due = is_all || saved_at.elapsed() >= HELD_WRITE_INTERVAL;
@@ -135,7 +142,9 @@ async fn keep_traffic(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &Cancellation
         if (is_outdated || (is_due && count != saved) || (is_last && count > 0))
             && cache.update(CacheFile::Traffic, content).await
         {
-            (saved, saved_at, saved_starts) = (count, started, starts);
+            saved = count;
+            saved_at = started;
+            saved_starts = starts;
         }
         if is_last {
             return;
@@ -178,7 +187,8 @@ mod tests {
         let cache = Arc::new(Cache::new(dir.path().join("cache"), &SecretBytes::from_vec(vec![1; 32])));
         let policy = |changes| MeshPolicy::for_test("td", "", ("shop", ""), changes);
         let closed = MeshChange::Closed(types::NamespaceName::parse("evil").expect("valid name"), true);
-        let (mesh, stop) = (MeshHandle::with_policy(policy(Vec::new())), CancellationToken::new());
+        let mesh = MeshHandle::with_policy(policy(Vec::new()));
+        let stop = CancellationToken::new();
         let task = tokio::spawn(keep_on_disk(Arc::clone(&cache), mesh.clone(), stop.clone()));
         let saved = || cache.load(CacheFile::Mesh, |bytes| serde_json::from_slice::<StoredPolicy>(bytes).ok());
         while saved().is_none() {

@@ -197,7 +197,8 @@ fn group_update_replaces_listed_and_provisioned_members() {
 
 #[test]
 fn policy_expires_without_heartbeats() {
-    let (mesh, policy) = (MeshHandle::new(Millis::from_secs(3)), Arc::new(policy_with(Vec::new())));
+    let mesh = MeshHandle::new(Millis::from_secs(3));
+    let policy = Arc::new(policy_with(Vec::new()));
     assert_eq!(mesh.current().err(), Some("no_policy"));
     mesh.publish(Ok((policy, clock::uptime().saturating_sub(Duration::from_secs(3)))));
     assert_eq!(mesh.current().err(), Some("policy_expired"));
@@ -205,7 +206,8 @@ fn policy_expires_without_heartbeats() {
 
 #[tokio::test]
 async fn new_stream_replaces_the_data_unless_it_is_older() {
-    let (mesh, mut newest) = (MeshHandle::new(Millis::from_hours(1)), 0);
+    let mesh = MeshHandle::new(Millis::from_hours(1));
+    let mut newest = 0;
     let closed = || vec![MeshChange::Closed(ns("web"), true)];
     for (sequence, changes, is_accepted, is_closed) in
         [(5, closed(), true, true), (4, Vec::new(), false, true), (6, Vec::new(), true, false)]
@@ -222,7 +224,8 @@ async fn new_stream_replaces_the_data_unless_it_is_older() {
 
 #[tokio::test(start_paused = true)]
 async fn requested_acknowledgment_is_sent_at_once_and_retried() {
-    let (mesh, trust_domain) = (MeshHandle::new(Millis::from_hours(1)), TrustDomain::parse("td").expect("valid name"));
+    let mesh = MeshHandle::new(Millis::from_hours(1));
+    let trust_domain = TrustDomain::parse("td").expect("valid name");
     let first =
         MeshUpdate { sequence: 7, stream_age: Millis::ZERO, trust_domain, changes: Vec::new(), acknowledge: true };
     let heartbeat = MeshUpdate { sequence: 8, acknowledge: false, ..first.clone() };
@@ -240,7 +243,8 @@ async fn large_fleet_delays_revisions_but_not_denials() {
     for (seconds, reports) in [(20, 1), (40, 2)] {
         let mesh = MeshHandle::with_policy(policy_with(Vec::new()));
         mesh.record(denial("pay/api", 1));
-        let (answers, report_delay) = (Mutex::new(vec![Ok(Vec::new()); 2].into()), Duration::from_secs(30));
+        let answers = Mutex::new(vec![Ok(Vec::new()); 2].into());
+        let report_delay = Duration::from_secs(30);
         let upstream = Arc::new(ScriptedUpstream { answers, report_delay, ..ScriptedUpstream::default() });
         let report = report_traffic(Arc::clone(&upstream), mesh);
         assert!(tokio::time::timeout(Duration::from_secs(seconds), report).await.is_err(), "the task never returns");
@@ -308,7 +312,8 @@ async fn records_are_kept_until_the_cluster_takes_them() {
 
 #[tokio::test(start_paused = true)]
 async fn steady_traffic_is_held_back() {
-    let (mesh, answers) = (MeshHandle::new(Millis::from_hours(1)), Mutex::new(vec![Ok(Vec::new()); 61].into()));
+    let mesh = MeshHandle::new(Millis::from_hours(1));
+    let answers = Mutex::new(vec![Ok(Vec::new()); 61].into());
     let upstream = Arc::new(ScriptedUpstream { answers, ..ScriptedUpstream::default() });
     let traffic = async {
         tokio::time::sleep(Duration::from_secs(5)).await;

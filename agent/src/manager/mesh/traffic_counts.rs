@@ -72,7 +72,8 @@ impl TrafficCounts {
 
     /// Ends a [`access::traffic::TICK`]. Unless `may_hold` is set, all allowed traffic becomes due.
     pub(super) fn tick(&mut self, now: Time, may_hold: bool) {
-        let (mut recent, mut due) = (std::mem::take(&mut self.recent), Vec::new());
+        let mut recent = std::mem::take(&mut self.recent);
+        let mut due = Vec::new();
         for namespace in recent.keys() {
             let create = || Summarizer::new(u64::from_be_bytes(crypto::entropy::array()));
             self.summarizers.entry(namespace.clone()).or_insert_with(create);
@@ -112,7 +113,8 @@ impl TrafficCounts {
 impl Tables {
     /// Adds decisions, and returns how many had no room. The sizes of [`LEVELS`] are multiplied by `scale`.
     fn add(&mut self, mut record: TrafficRecord, tally: Tally, scale: usize) -> u64 {
-        let (table, is_full) = (self.tables.get(&record.destination), self.bytes >= AGENT_TRAFFIC_BYTES_MAX);
+        let table = self.tables.get(&record.destination);
+        let is_full = self.bytes >= AGENT_TRAFFIC_BYTES_MAX;
         let is_known = |record: &TrafficRecord| table.is_some_and(|table| table.contains_key(record));
         for (level, (size, reduce)) in LEVELS.into_iter().enumerate() {
             let size = if self.bytes < AGENT_TRAFFIC_BYTES_MAX / 2 { size * scale } else { level + 1 };
@@ -162,14 +164,18 @@ fn take_turns<T>(lists: impl Iterator<Item: IntoIterator<Item = T>>) -> Vec<T> {
 
 /// Keeps only the peer's identity, the outcome and the reason.
 fn drop_address(record: &mut TrafficRecord) {
-    (record.peer_address, record.certificate_sha256, record.user, record.port) = (None, None, None, None);
+    record.peer_address = None;
+    record.certificate_sha256 = None;
+    record.user = None;
+    record.port = None;
     if let Some(http) = &mut record.http {
         http.method = String::new();
     }
 }
 
 fn drop_peer(record: &mut TrafficRecord) {
-    (record.peer, record.reason) = (None, "overflow".to_owned());
+    record.peer = None;
+    record.reason = "overflow".to_owned();
 }
 
 /// Shortens `text` to at most `max` bytes, and frees the rest.

@@ -17,7 +17,8 @@ const DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Applies the cluster's updates to `mesh`, and reconnects after every failure. Never returns.
 pub(crate) async fn watch_mesh<U: Upstream>(upstream: Arc<U>, mesh: MeshHandle) {
-    let (mut backoff, mut sequence) = (Backoff::default(), 0);
+    let mut backoff = Backoff::default();
+    let mut sequence = 0;
     loop {
         let result = watch_once(&*upstream, &mesh, &mut sequence, &mut backoff).await;
         mesh.0.is_streaming.store(false, Ordering::Relaxed);

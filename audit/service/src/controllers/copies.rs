@@ -24,7 +24,8 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(25);
 /// delays only its own log.
 pub(super) async fn run(unsealed: Arc<UnsealedNode>) {
     let follow_all = async {
-        let (mut followed, mut followers) = (Vec::new(), FuturesUnordered::new());
+        let mut followed = Vec::new();
+        let mut followers = FuturesUnordered::new();
         loop {
             for Head { log, .. } in unsealed.state().audit_heads() {
                 if matches!(log, LogName::Node(node) if node != unsealed.node) && !followed.contains(&log) {

@@ -12,7 +12,8 @@ use kernel::node::unsealed::UnsealedNode;
 
 /// Spawns the tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
 pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>) {
-    let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
+    let node = || Arc::clone(node);
+    let unsealed = || Arc::clone(tasks);
     tasks.spawn("audit copies", copies::run(unsealed()));
     tasks.spawn("audit retention", retention::Retention::new(node(), unsealed()).run());
 

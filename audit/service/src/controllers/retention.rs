@@ -161,9 +161,11 @@ impl Retention {
 
     /// Returns the oldest segments of `log` that end at or before `until`, and that may be pruned for `cause`.
     async fn candidates(&self, log: LogName, cause: PruneCause, until: u64) -> Result<Vec<SegmentInfo>, Refusal> {
-        let (state, now) = (self.unsealed.state(), self.unsealed.now());
+        let state = self.unsealed.state();
+        let now = self.unsealed.now();
         let row = state.audit_log(log);
-        let (archived, prunable) = (row.archive_end, state.audit_prunable(log).max(row.pruned.size()).min(until));
+        let archived = row.archive_end;
+        let prunable = state.audit_prunable(log).max(row.pruned.size()).min(until);
         // An unconfirmed clock jump prunes nothing by age. Pruning by size cannot wait, or calls would fail.
         let cluster_time = if cause == PruneCause::Age { state.earliest_time() } else { state.time() };
         let policy = PrunePolicy::new(&self.node.config.audit, cause, cluster_time.min(now));
@@ -184,7 +186,8 @@ impl Retention {
 
     /// Decides which tenants to throttle.
     async fn pressure(&mut self) -> AuditPressure {
-        let (store, config) = (&self.unsealed.audit, &self.node.config.audit);
+        let store = &self.unsealed.audit;
+        let config = &self.node.config.audit;
         let used = store.used_bytes();
         if used < self.budget_percent(THROTTLE_PERCENT) {
             return AuditPressure::default();
@@ -212,7 +215,8 @@ impl Retention {
     /// Returns the holders' restrictions, unless this node is a holder and so measures the same records itself. While
     /// a holder does not respond, its last response stands.
     async fn holder_pressures(&mut self) -> impl Iterator<Item = &GetAuditPressureResponse> {
-        let (unsealed, holders) = (&self.unsealed, audit_placement::holders(&self.unsealed.state()));
+        let unsealed = &self.unsealed;
+        let holders = audit_placement::holders(&self.unsealed.state());
         if holders.contains(&unsealed.node) {
             self.holder_pressures = None;
         } else if self.holder_pressures.as_ref().is_none_or(|(asked, _)| asked.elapsed() >= HOLDER_POLL_INTERVAL) {
@@ -261,7 +265,8 @@ impl Retention {
     }
 
     fn publish_status(&self, warning: Option<String>) {
-        let (unsealed, metrics) = (&self.unsealed, self.node.local::<AuditMetrics>());
+        let unsealed = &self.unsealed;
+        let metrics = self.node.local::<AuditMetrics>();
         let to_i64 = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         metrics.audit_used_bytes.set(to_i64(unsealed.audit.used_bytes()));
         metrics.audit_budget_bytes.set(to_i64(unsealed.audit.budget_bytes()));
@@ -382,7 +387,8 @@ mod tests {
             }
             SegmentInfo { end: frontier, last_record: Time(time), bytes: 10 }
         };
-        let (one, two) = (LogName::Node(NodeId(1)), LogName::Node(NodeId(2)));
+        let one = LogName::Node(NodeId(1));
+        let two = LogName::Node(NodeId(2));
         let candidates = BTreeMap::from([(one, vec![segment(1, 10), segment(2, 30)]), (two, vec![segment(5, 20)])]);
         let starts = |bytes| {
             choose_oldest(candidates.clone(), bytes).into_iter().map(|(log, end)| (log, end.size())).collect::<Vec<_>>()

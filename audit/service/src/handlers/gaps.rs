@@ -20,7 +20,8 @@ impl Mutation<AuditFeature> for wire::AcceptGapRequest {
     request_fields!(dry);
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
-        let (log, state) = (LogName::Node(NodeId(self.node)), unsealed.state());
+        let log = LogName::Node(NodeId(self.node));
+        let state = unsealed.state();
         // `apply` rejects an unknown log.
         let Some(head) = state.audit_head(log) else { return Ok(Prepared::default()) };
         let nodes: Vec<NodeId> = state.nodes().map(|(node, _)| node).collect();
@@ -53,7 +54,8 @@ async fn stored_ranges(unsealed: &UnsealedNode, node: NodeId, log: LogName) -> R
 /// Returns the ranges below `committed` that are not in `stored`, and that `row` does not account for yet.
 fn find_lost(mut stored: Vec<AuditRange>, row: &AuditLog, committed: &Head) -> Vec<LostRange> {
     stored.sort_by_key(|range| range.start_index);
-    let (mut before, mut lost) = (row.pruned.head(committed.log), Vec::new());
+    let mut before = row.pruned.head(committed.log);
+    let mut lost = Vec::new();
     for AuditRange { start_index, end_index, end_root } in stored {
         lost.push(LostRange { before, end: start_index.min(committed.size) });
         if let Some(root) = end_root.try_into().ok().map(Hash).filter(|_| end_index > before.size) {

@@ -30,9 +30,12 @@ impl Query<AuditFeature> for wire::GetHeadsRequest {
         let signer = audit_signer::signer(unsealed)?;
         let cluster = unsealed.cluster;
         // The manifest describes the cluster, so it omits records that only this node lacks.
-        let (heads, gaps, before_gaps) = (state.audit_heads(), state.audit_gaps(), state.audit_heads_before_lost());
+        let heads = state.audit_heads();
+        let gaps = state.audit_gaps();
+        let before_gaps = state.audit_heads_before_lost();
         let manifest = Manifest { cluster, at: effective_time(&state), heads, gaps, before_gaps };
-        let (mut checkpoints, mut archived_sizes) = (BTreeMap::new(), BTreeMap::new());
+        let mut checkpoints = BTreeMap::new();
+        let mut archived_sizes = BTreeMap::new();
         for Part { name, head, .. } in manifest.parts() {
             checkpoints.insert(name, signer.sign(&head.checkpoint(cluster).to_string()));
             archived_sizes.insert(head.log.to_string(), state.audit_log(head.log).archive_end);
@@ -114,7 +117,8 @@ impl Query<AuditFeature> for wire::ReadLeavesRequest {
                 Err(error) => return Err(error.into()),
             }
         };
-        let (start_index, frontier) = (chunk.start.size(), chunk.start.peak_bytes());
+        let start_index = chunk.start.size();
+        let frontier = chunk.start.peak_bytes();
         let detail = Detail::new()
             .text("log", &log.to_string())
             .count("record", start_index)
@@ -136,7 +140,8 @@ impl Query<AuditFeature> for wire::GetInclusionProofRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::InclusionProof, Detail), Refusal> {
-        let (log, index) = (find_log(context, &self.log, self.log_size).await?, self.index);
+        let log = find_log(context, &self.log, self.log_size).await?;
+        let index = self.index;
         let Some(InclusionProof { leaf, path }) = context.unsealed.audit.prove(log, index, self.log_size).await? else {
             let size = self.log_size;
             let text = if index < size {
@@ -169,7 +174,9 @@ impl Query<AuditFeature> for wire::GetConsistencyProofRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ConsistencyProof, Detail), Refusal> {
-        let (log, old, new) = (find_log(context, &self.log, self.new_size).await?, self.old_size, self.new_size);
+        let log = find_log(context, &self.log, self.new_size).await?;
+        let old = self.old_size;
+        let new = self.new_size;
         if old > new {
             return Err(Refusal::invalid("`old_size` must not be greater than `new_size`"));
         }

@@ -49,7 +49,8 @@ impl Query<AuditFeature> for wire::SearchRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::SearchResponse, Detail), Refusal> {
-        let (size, token) = (page::size(self.page_size)?, non_empty(self.page_token.clone()));
+        let size = page::size(self.page_size)?;
+        let token = non_empty(self.page_token.clone());
         let filter = Filter::parse(context, Self::ACTION, self)?;
         audit_placement::require(context.unsealed, None)?;
         let mut response = wire::SearchResponse::default();

@@ -61,7 +61,8 @@ impl Query<AuditFeature, ServerStreaming> for wire::TailRequest {
         };
         let filter = Filter::parse(context, Self::ACTION, criteria)?;
         audit_placement::require(context.unsealed, None)?;
-        let (follow, is_resumed) = (self.follow, !self.cursor.is_empty());
+        let follow = self.follow;
+        let is_resumed = !self.cursor.is_empty();
         if is_resumed && self.limit > 0 {
             return Err(Refusal::invalid("set `limit` or `cursor`, but not both"));
         }
@@ -191,7 +192,8 @@ impl Tail {
 
     /// Returns the position after all records and gaps that this node knows of, even if it has not copied them yet.
     fn log_ends(&self) -> BTreeMap<LogName, u64> {
-        let (state, store) = (self.unsealed.state(), &self.unsealed.audit);
+        let state = self.unsealed.state();
+        let store = &self.unsealed.audit;
         let heads = store.logs().into_iter().filter_map(|log| store.head(log)).chain(state.audit_heads());
         let gaps = state.audit_gaps().into_iter().map(|gap| (gap.log, position_after(&gap)));
         let mut ends = BTreeMap::new();
@@ -205,9 +207,11 @@ impl Tail {
     /// Sends the newest `limit` matching records before `ends`, oldest first, and moves the cursor to `ends`.
     async fn send_newest(&mut self, limit: usize, ends: &BTreeMap<LogName, u64>) -> Result<(), Refusal> {
         self.cursor.next = ends.clone();
-        let (mut found, mut token) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut token = None;
         while found.len() < limit {
-            let (unsealed, query) = (Arc::clone(&self.unsealed), self.filter.query.clone());
+            let unsealed = Arc::clone(&self.unsealed);
+            let query = self.filter.query.clone();
             let page = search(unsealed, self.tenant.clone(), query, limit - found.len(), token).await?;
             // Results are newest first. Move the cursor back to each record, and keep the position that follows it.
             for record in page.records {
@@ -244,7 +248,8 @@ impl Tail {
         // A learner can cease to be a holder. The client then resumes, and its new stream is relayed.
         audit_placement::require(&self.unsealed, None)?;
         let known_gaps = self.unsealed.state().audit_gaps();
-        let (mut gaps, mut records) = (Vec::new(), Vec::new());
+        let mut gaps = Vec::new();
+        let mut records = Vec::new();
         for (&log, &end) in ends {
             let next = self.cursor.next(log);
             if let Some(gap) = known_gaps.iter().find(|gap| gap.log == log && is_in_gap(next, gap)) {
@@ -299,7 +304,8 @@ impl Tail {
         let heads = self.unsealed.state().audit_heads();
         for (&log, &end) in ends {
             let size = heads.iter().find(|head| head.log == log).map_or(end, |head| head.size);
-            let (start, end) = (self.cursor.next(log), end.min(size));
+            let start = self.cursor.next(log);
+            let end = end.min(size);
             if start < end {
                 self.report_missing(Gap { log, start, end, cause: GapCause::Missing }).await?;
             }
@@ -331,7 +337,8 @@ impl Tail {
 
     /// Sends a message with the current cursor.
     async fn send(&mut self, message: wire::TailResponse) -> Result<(), Refusal> {
-        (self.has_unsent_progress, self.last_sent) = (false, Instant::now());
+        self.has_unsent_progress = false;
+        self.last_sent = Instant::now();
         let message = wire::TailResponse { cursor: self.cursor.encode(), ..message };
         self.sender.send(Ok(message)).await.map_err(|_| interrupted())
     }

@@ -87,7 +87,9 @@ impl LogFile for FaultyFile {
     }
 
     fn sync_fn(&self) -> SyncFn {
-        let (sync, syncs, plan) = (self.file.sync_fn(), self.syncs.clone(), self.plan.clone());
+        let sync = self.file.sync_fn();
+        let syncs = self.syncs.clone();
+        let plan = self.plan.clone();
         Arc::new(move || {
             plan.syncs_started.fetch_add(1, Ordering::SeqCst);
             plan.released.wait_while(&mut plan.blocked.lock(), |blocked| *blocked);
@@ -109,7 +111,8 @@ impl LogFile for FaultyFile {
 
 fn open_faulty(dir: &Path, segment_bytes: u64) -> (AuditStore, Arc<AtomicU64>, Arc<FaultPlan>) {
     let disk = FaultyDisk::default();
-    let (syncs, plan) = (disk.syncs.clone(), disk.plan.clone());
+    let syncs = disk.syncs.clone();
+    let plan = disk.plan.clone();
     (open_on(Arc::new(disk), dir, &[], segment_bytes).expect("opens"), syncs, plan)
 }
 
@@ -117,11 +120,13 @@ fn open_faulty(dir: &Path, segment_bytes: u64) -> (AuditStore, Arc<AtomicU64>, A
 async fn records_share_sync_and_are_acknowledged_after() {
     let dir = tempfile::tempdir().expect("temp dir");
     let (store, syncs, plan) = open_faulty(dir.path(), u64::MAX);
-    let (before, syncs_started) = (syncs.load(Ordering::SeqCst), plan.syncs_started.load(Ordering::SeqCst));
+    let before = syncs.load(Ordering::SeqCst);
+    let syncs_started = plan.syncs_started.load(Ordering::SeqCst);
     plan.block_syncs();
     let acknowledged = Arc::new(AtomicU64::new(0));
     let append = |n| {
-        let (store, acknowledged) = (store.clone(), acknowledged.clone());
+        let store = store.clone();
+        let acknowledged = acknowledged.clone();
         tokio::spawn(async move {
             let position = store.append(event(n), Synced).await.expect("recorded");
             acknowledged.fetch_add(1, Ordering::SeqCst);
@@ -152,9 +157,12 @@ async fn records_share_sync_and_are_acknowledged_after() {
 async fn writer_waits_for_half_of_its_recent_callers() {
     let dir = tempfile::tempdir().expect("temp dir");
     let disk = FaultyDisk::default();
-    let (syncs, plan, disk) = (disk.syncs.clone(), disk.plan.clone(), Arc::new(disk) as Arc<dyn Disk>);
+    let syncs = disk.syncs.clone();
+    let plan = disk.plan.clone();
+    let disk = Arc::new(disk) as Arc<dyn Disk>;
     let store = AuditStore::open_with(dir.path(), NODE, &[], Some(RESERVE_BYTES), |options| {
-        (options.disk, options.group_wait_max) = (disk, Duration::MAX);
+        options.disk = disk;
+        options.group_wait_max = Duration::MAX;
     });
     let store = store.expect("opens");
     let submit = async || store.shared.own.append_event(Box::new(event(0)), Synced).await.expect("queue has capacity");
@@ -273,9 +281,11 @@ async fn failed_rotation_continues_in_current_segment() {
 /// Opens a store whose syncs are blocked, with three durable records.
 async fn open_blocked(dir: &Path, unsynced_age_max: Duration) -> (AuditStore, Arc<FaultPlan>) {
     let disk = FaultyDisk::default();
-    let (plan, disk) = (disk.plan.clone(), Arc::new(disk) as Arc<dyn Disk>);
+    let plan = disk.plan.clone();
+    let disk = Arc::new(disk) as Arc<dyn Disk>;
     let store = AuditStore::open_with(dir, NODE, &[], Some(RESERVE_BYTES), |options| {
-        (options.disk, options.unsynced_age_max) = (disk, unsynced_age_max);
+        options.disk = disk;
+        options.unsynced_age_max = unsynced_age_max;
     });
     let store = store.expect("opens");
     fill(&store, 0, 3).await;
@@ -295,7 +305,8 @@ fn marker(dir: &Path) -> std::path::PathBuf {
 
 /// Returns the position of record `index` in the first segment, if it has been written.
 fn find_record(dir: &Path, index: u64) -> Option<usize> {
-    let (bytes, field) = (std::fs::read(&files(dir)[0]).expect("reads"), format!("\"index\":{index},"));
+    let bytes = std::fs::read(&files(dir)[0]).expect("reads");
+    let field = format!("\"index\":{index},");
     bytes.windows(field.len()).position(|window| window == field.as_bytes())
 }
 
@@ -353,7 +364,9 @@ async fn power_cut_is_reported_and_process_crash_is_not() {
     let dir = tempfile::tempdir().expect("temp dir");
     let (store, plan) = open_blocked(dir.path(), Duration::MAX).await;
     fill_deferred(&store, 3..9).await;
-    let (crashed, cut, head) = (copy_files(dir.path()), copy_files(dir.path()), store.head(LOG).expect("exists"));
+    let crashed = copy_files(dir.path());
+    let cut = copy_files(dir.path());
+    let head = store.head(LOG).expect("exists");
     plan.unblock_syncs();
 
     // Only on ext4 and XFS can the store tell that the kernel has kept the records.
@@ -362,7 +375,8 @@ async fn power_cut_is_reported_and_process_crash_is_not() {
     assert_eq!((store.head(LOG).map(|head| head.size), store.possible_loss()), (Some(9), expected));
 
     // The disk lost record 4 but kept later ones, which must not look like corruption.
-    let (segment, offset) = (&files(cut.path())[0], find_record(cut.path(), 4).expect("written"));
+    let segment = &files(cut.path())[0];
+    let offset = find_record(cut.path(), 4).expect("written");
     let mut bytes = std::fs::read(segment).expect("reads");
     bytes[offset..offset + 20].fill(0);
     std::fs::write(segment, bytes).expect("writes");

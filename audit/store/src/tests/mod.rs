@@ -47,7 +47,8 @@ fn open_small(dir: &Path, committed: &[Head], segment_bytes: u64) -> Result<Audi
 
 fn open_on(disk: Arc<dyn Disk>, dir: &Path, committed: &[Head], segment_bytes: u64) -> Result<AuditStore, OpenError> {
     AuditStore::open_with(dir, NODE, committed, Some(RESERVE_BYTES), |options| {
-        (options.disk, options.segment_bytes) = (disk, segment_bytes);
+        options.disk = disk;
+        options.segment_bytes = segment_bytes;
     })
 }
 
@@ -55,7 +56,8 @@ fn open_on(disk: Arc<dyn Disk>, dir: &Path, committed: &[Head], segment_bytes: u
 async fn verify(store: &AuditStore, log: LogName, mut heads: Vec<Head>) -> Result<Report, ReadError> {
     let head = store.head(log).expect("the log exists");
     heads.push(head);
-    let (mut verifier, mut next) = (Verifier::new(log, &heads), 0);
+    let mut verifier = Verifier::new(log, &heads);
+    let mut next = 0;
     while next < head.size {
         let chunk = store.read(log, next, head.size, 10_000).await?;
         chunk.leaves.iter().for_each(|leaf| verifier.push(leaf));

@@ -70,8 +70,10 @@ async fn any_changed_byte_of_a_compressed_segment_is_harmless_or_detected() {
     store.insert(COPY, chunk(3, 4)).await.expect("inserts");
     store.compress_closed().await.expect("compresses");
     let path = &segment_files(dir.path(), COPY)[0];
-    let (bytes, file) = (std::fs::read(path).expect("reads"), std::fs::File::options().write(true).open(path));
-    let (file, mut detected) = (file.expect("opens"), 0);
+    let bytes = std::fs::read(path).expect("reads");
+    let file = std::fs::File::options().write(true).open(path);
+    let file = file.expect("opens");
+    let mut detected = 0;
     for (at, byte) in (0..).zip(&bytes) {
         std::os::unix::fs::FileExt::write_all_at(&file, &[byte ^ 0x10], at).expect("damages");
         match store.read(COPY, 0, 3, usize::MAX).await {

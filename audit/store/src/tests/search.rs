@@ -106,7 +106,8 @@ fn expected(query: &Query) -> Vec<Record> {
 }
 
 async fn search_all(store: &AuditStore, query: &Query, page_size: usize) -> Vec<Record> {
-    let (mut records, mut token) = (Vec::new(), None);
+    let mut records = Vec::new();
+    let mut token = None;
     loop {
         let page = store.search(query.clone(), page_size, token).await.expect("searches");
         assert!(page.records.len() <= page_size);

@@ -31,7 +31,8 @@ fn key(signer: &P256Signer) -> AccountKey {
 }
 
 fn jws(header: &Value, payload: &str, sign: impl Fn(&[u8]) -> Vec<u8>) -> Value {
-    let (protected, payload) = (encode(header.to_string()), encode(payload));
+    let protected = encode(header.to_string());
+    let payload = encode(payload);
     let signature = encode(sign(format!("{protected}.{payload}").as_bytes()));
     json!({"protected": protected, "payload": payload, "signature": signature})
 }
@@ -73,7 +74,8 @@ fn weak_and_noncanonical_keys_are_refused() {
 
 #[test]
 fn request_needs_its_key_and_a_recent_nonce() {
-    let (signer, other) = (P256Signer::generate(), P256Signer::generate());
+    let signer = P256Signer::generate();
+    let other = P256Signer::generate();
     let request = request(&signer, "order/ID", "");
     assert_eq!(request.verify(&key(&signer), NOW.after(ACME_NONCE_TTL)), Ok(()));
     assert_eq!(problem(request.verify(&key(&other), NOW)), "malformed");
@@ -137,7 +139,8 @@ fn url_and_payload_select_the_operation() {
 
 #[test]
 fn binding_covers_the_url_and_the_account_key() {
-    let (signer, other) = (P256Signer::generate(), P256Signer::generate());
+    let signer = P256Signer::generate();
+    let other = P256Signer::generate();
     let bind = |url: String, bound: &P256Signer| {
         let header = json!({"alg": "HS256", "kid": "cc".repeat(16), "url": url});
         let inner = jws(&header, &jwk(bound).to_string(), |input| crypto::mac::hmac_sha256(b"key", &[input]).to_vec());
@@ -153,7 +156,8 @@ fn binding_covers_the_url_and_the_account_key() {
 
 #[test]
 fn new_key_must_sign_the_change_for_this_account() {
-    let (old, new) = (P256Signer::generate(), P256Signer::generate());
+    let old = P256Signer::generate();
+    let new = P256Signer::generate();
     let change = |inner_signer: &P256Signer, account: &str| {
         let header = json!({"alg": "ES256", "jwk": jwk(&new), "url": url("key-change")});
         let payload = json!({"account": url(account), "oldKey": jwk(&old)}).to_string();

@@ -71,8 +71,8 @@ impl AcmePath {
             ["certificate", serial] => Resource::Certificate(Serial::from_hex(serial)?),
             _ => return None,
         };
-        let (namespace, profile) =
-            (NamespaceName::parse(namespace).ok()?, CertificateProfileName::parse(profile).ok()?);
+        let namespace = NamespaceName::parse(namespace).ok()?;
+        let profile = CertificateProfileName::parse(profile).ok()?;
         Some(Self { namespace, profile, resource }).filter(|path| path.to_string() == text)
     }
 

@@ -55,7 +55,8 @@ fn unverified_email_address_meets_no_condition() {
     let attestor = attestor(issuer(&signer), &["email=vm@corp.example"], "vm");
     for is_verified in [true, false] {
         let mut claims = claims();
-        (claims["email"], claims["email_verified"]) = (json!("vm@corp.example"), json!(is_verified));
+        claims["email"] = json!("vm@corp.example");
+        claims["email_verified"] = json!(is_verified);
         assert_eq!(attestor.attest(&Evidence::Token(&token(&signer, &claims)), &CANDIDATE, NOW).is_ok(), is_verified);
     }
 }
@@ -94,7 +95,8 @@ fn platform_token_enrolls_agent_named_after_node() {
 
 #[test]
 fn kubernetes_token_needs_a_matching_review() {
-    let (signer, source) = (P256Signer::generate(), KubernetesTokens { audience: "chancery".to_owned() });
+    let signer = P256Signer::generate();
+    let source = KubernetesTokens { audience: "chancery".to_owned() };
     let valid = token(&signer, &claims());
     let reviewing = attestor(TrustSource::Kubernetes(source.clone()), &["kubernetes.io/node/uid={node}"], "k8s-{node}");
     let attest = |evidence: Evidence<'_>| reviewing.attest(&evidence, &CANDIDATE, NOW);
@@ -131,7 +133,9 @@ fn kubernetes_token_needs_a_matching_review() {
 
 /// Returns true if an issuer with these JWKs accepts a token with this header.
 fn accepts(keys: &[Value], header: &Value, sign: &dyn Fn(&[u8]) -> Vec<u8>) -> bool {
-    let (issuer, audience, keys) = ("https://k8s".to_owned(), "chancery".to_owned(), json!({"keys": keys}).to_string());
+    let issuer = "https://k8s".to_owned();
+    let audience = "chancery".to_owned();
+    let keys = json!({"keys": keys}).to_string();
     let trusted = TrustSource::Issuer(TokenIssuer { issuer, audience, keys, uses_discovery: false });
     let signed = [header, &claims()].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(sign(signed.as_bytes())));
@@ -198,14 +202,16 @@ fn short_rsa_key_is_not_usable() {
 
 #[test]
 fn machine_needs_certificate_and_proof_of_possession() {
-    let (root, signer) = (P256Signer::generate(), P256Signer::generate());
+    let root = P256Signer::generate();
+    let signer = P256Signer::generate();
     let [root, key] = [&root, &signer].map(RcgenKey::new);
     let parameters = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut parameters = rcgen::CertificateParams::new(names).expect("parameters");
         parameters.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![1]);
         parameters.serial_number = Some(7.into());
-        (parameters.not_before, parameters.not_after) = (days_from_now(-1), days_from_now(1));
+        parameters.not_before = days_from_now(-1);
+        parameters.not_after = days_from_now(1);
         parameters
     };
     let mut authority = parameters(&[]);
@@ -256,7 +262,8 @@ fn invalid_attestors_are_rejected() {
         assert!(!check(conditions, agent), "{conditions:?} {agent}");
     }
     let keys = |keys: &str| {
-        let (issuer, audience) = ("i".to_owned(), "a".to_owned());
+        let issuer = "i".to_owned();
+        let audience = "a".to_owned();
         let issuer = TokenIssuer { issuer, audience, keys: keys.to_owned(), uses_discovery: false };
         attestor(TrustSource::Issuer(issuer), &["sub=a"], "one").check()
     };
@@ -287,7 +294,8 @@ fn discovery_requires_https_and_matching_issuer() {
 #[test]
 fn instance_document_needs_its_signature_and_an_account() {
     let blocks = pem::parse_many(include_str!("testdata/aws.pem")).expect("PEM");
-    let (certificate, signature) = (blocks[0].contents(), blocks[1].contents());
+    let certificate = blocks[0].contents();
+    let signature = blocks[1].contents();
     let document = "{\n  \"accountId\" : \"123456789012\",\n  \"billingProducts\" : null,\n  \"instanceId\" : \
                     \"i-0123456789abcdef0\",\n  \"pendingTime\" : \"2026-11-22T14:00:00Z\",\n  \
                     \"region\" : \"eu-west-1\"\n}";
@@ -310,8 +318,8 @@ fn instance_document_needs_its_signature_and_an_account() {
     assert!((0..signature.len()).all(|length| attest(account, document, &signature[..length]).is_err()));
     assert!(attestor(source(None), &["accountId={account}"], "a{account}").check().is_err());
 
-    let (evidence, later) =
-        (Evidence::AwsInstance { document: document.as_bytes(), signature }, NOW.after(EVIDENCE_AGE_MAX));
+    let evidence = Evidence::AwsInstance { document: document.as_bytes(), signature };
+    let later = NOW.after(EVIDENCE_AGE_MAX);
     for (max_age, is_accepted) in [(None, false), (Some(Millis::from_days(2)), true)] {
         let attested = attestor(source(max_age), &[account], "vm").attest(&evidence, &CANDIDATE, later);
         assert_eq!(attested.is_ok(), is_accepted, "an old instance, with the limit {max_age:?}");

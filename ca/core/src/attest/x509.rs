@@ -77,7 +77,8 @@ impl EvidenceVerifier for MachineRoots {
 
 /// Extracts the `cn`, `dns`, `uri`, `serial` and `sha256` attributes from a leaf certificate.
 fn leaf_attributes(leaf: &[u8]) -> Result<Attributes, String> {
-    let (parsed, certificate) = (ParsedCertificate::parse(leaf)?, parse_x509(leaf)?);
+    let parsed = ParsedCertificate::parse(leaf)?;
+    let certificate = parse_x509(leaf)?;
     let common_names =
         certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok()).map(str::to_owned);
     let mut attributes = Attributes::from([

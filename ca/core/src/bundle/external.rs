@@ -241,7 +241,8 @@ mod tests {
     fn one_unusable_authority_refuses_the_bundle() {
         let ca = TestCa::new("td");
         let valid: Value = serde_json::from_str(&mixed(&ca).1.to_json().expect("encodes")).expect("JSON");
-        let (root, key) = (&valid["keys"][0], &valid["keys"][1]);
+        let root = &valid["keys"][0];
+        let key = &valid["keys"][1];
         let changed = |base: &Value, name: &str, value: Value| {
             let mut base = base.clone();
             base[name] = value;

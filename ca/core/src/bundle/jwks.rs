@@ -272,7 +272,8 @@ fn public_key(kty: &str, params: KeyParams) -> Option<PublicKey> {
     let number = |text: &str| Some(decode(text)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
     match (kty, params) {
         ("EC", KeyParams::Curve { crv, x, y }) => {
-            let (x, y) = (number(&x)?, number(&y)?);
+            let x = number(&x)?;
+            let y = number(&y)?;
             let padded = |digits: &[u8], field: usize| {
                 Some([vec![0; field.checked_sub(digits.len())?], digits.to_vec()].concat())
             };

@@ -73,7 +73,8 @@ fn bundle_round_trips_through_json() {
 
 #[test]
 fn p29_only_first_x5c_certificate_is_used() {
-    let (test_ca, other) = (TestCa::new("example.org"), TestCa::new("example.org"));
+    let test_ca = TestCa::new("example.org");
+    let other = TestCa::new("example.org");
     let mut json = to_json_value(&test_ca.bundle());
     let second = to_json_value(&other.bundle())["keys"][0]["x5c"][0].clone();
     json["keys"][0]["x5c"].as_array_mut().expect("JSON array").push(second);
@@ -155,7 +156,8 @@ fn bundle_contains_published_unretired_authorities() {
 
 #[test]
 fn roots_are_listed_oldest_first() {
-    let (mut first, second) = (TestCa::new("example.org").authority, TestCa::new("example.org").authority);
+    let mut first = TestCa::new("example.org").authority;
+    let second = TestCa::new("example.org").authority;
     first.generated = NOW.before(Millis(1));
     first.advance(Step::Drain, NOW, 2).expect("drains");
     let domain = TrustDomain::parse("example.org").expect("valid trust domain");

@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn root_does_not_expire_or_depend_on_the_clock() {
-        let (signer, key) = (P256Signer::generate(), requested_key(&P256Signer::generate()));
+        let signer = P256Signer::generate();
+        let key = requested_key(&P256Signer::generate());
         let root = generate_api_root(&signer, serial()).expect("generates");
         let issuer = ApiRootIssuer::new(&root, &signer).expect("key matches the root");
         let issue = |now| {

@@ -40,7 +40,8 @@ fn p18_p21_p22_p23_p24_svid_profile() {
 
 #[test]
 fn svid_without_common_name_has_empty_subject() {
-    let (test_ca, key) = (TestCa::new("example.org"), &requested_key(&P256Signer::generate()));
+    let test_ca = TestCa::new("example.org");
+    let key = &requested_key(&P256Signer::generate());
     let too_long = format!("{}.pay.example", "a".repeat(53));
     for dns_names in [&[][..], &[too_long.as_str(), "api.pay.example"]] {
         let identity = &sole_identity(&test_ca.entry(dns_names, SVID_TTL_MAX));
@@ -55,7 +56,8 @@ fn svid_without_common_name_has_empty_subject() {
 
 #[test]
 fn svid_names_its_agent_and_ignores_the_csr() {
-    let (test_ca, workload) = (TestCa::new("example.org"), P256Signer::generate());
+    let test_ca = TestCa::new("example.org");
+    let workload = P256Signer::generate();
     let mut params = CertificateParams::default();
     let forged = DnValue::PrintableString("trusted-host".try_into().expect("printable"));
     params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 46]), forged);
@@ -94,7 +96,8 @@ fn p13_p19_p91_authority_profile() {
 fn node_profile() {
     let test_ca = TestCa::new("example.org");
     let identity = P256Signer::generate();
-    let (dns_names, addresses) = ([dns("node-1.example")], [IpAddr::from([127, 0, 0, 1])]);
+    let dns_names = [dns("node-1.example")];
+    let addresses = [IpAddr::from([127, 0, 0, 1])];
     let issued = test_ca
         .issuer(NOW)
         .issue_node(&node_request(&requested_key(&identity), &dns_names, &addresses))
@@ -187,7 +190,8 @@ fn invariant_13_revoked_grant_applies_immediately() {
 
 #[test]
 fn invariant_13_svid_has_only_an_id_of_its_namespace() {
-    let (test_ca, key) = (TestCa::new("example.org"), &requested_key(&P256Signer::generate()));
+    let test_ca = TestCa::new("example.org");
+    let key = &requested_key(&P256Signer::generate());
     let own = sole_identity(&test_ca.entry(&[], SVID_TTL_DEFAULT));
     for outside in [
         "spiffe://example.org",
@@ -270,7 +274,8 @@ fn node_request<'a>(
 #[test]
 fn p53_bundle_endpoint_svid_has_reserved_id() {
     let test_ca = TestCa::new("example.org");
-    let (signer, names) = (P256Signer::generate(), [dns("node-1.example.org")]);
+    let signer = P256Signer::generate();
+    let names = [dns("node-1.example.org")];
     let id = endpoint_id(&test_ca.trust_domain).expect("valid SPIFFE ID");
     let key = requested_key(&signer);
     let request = NodeSigningRequest { spiffe_id: Some(&id), ..node_request(&key, &names, &[]) };
@@ -295,7 +300,8 @@ fn check_profile(der: &[u8], expected: Expect) {
     line(format!("subject: {}", certificate.subject()));
     line(format!("serial: {} bytes", certificate.tbs_certificate.raw_serial().len()));
     let validity = certificate.validity();
-    let (from, until) = (validity.not_before.timestamp() - seconds, validity.not_after.timestamp() - seconds);
+    let from = validity.not_before.timestamp() - seconds;
+    let until = validity.not_after.timestamp() - seconds;
     line(format!("validity: {from} s to {until} s from now"));
     for extension in certificate.extensions() {
         let critical = if extension.critical { " (critical)" } else { "" };

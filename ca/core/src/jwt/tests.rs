@@ -25,9 +25,12 @@ fn sign_token(signer: &P256Signer, header: &Value, claims: &Value) -> String {
 
 #[test]
 fn token_lasts_as_long_as_its_entry_says() {
-    let (test_ca, jwt_svid_ttl) = (TestCa::new("example.org"), Millis::from_hours(2));
+    let test_ca = TestCa::new("example.org");
+    let jwt_svid_ttl = Millis::from_hours(2);
     let identity = &Identity { jwt_svid_ttl, ..sole_identity(&test_ca.entry(&[], types::limits::SVID_TTL_DEFAULT)) };
-    let (grant, audience, serial) = (test_ca.grant(), &[DB.to_owned()], Serial::from_random([1; 32]));
+    let grant = test_ca.grant();
+    let audience = &[DB.to_owned()];
+    let serial = Serial::from_random([1; 32]);
     let request = JwtSigningRequest { identity, agent: None, grant, audience, issuer: None, serial, now: NOW };
     let issued = issue(&test_ca.authority, &test_ca.jwt_signer, &request).expect("issues");
     assert_eq!(issued.expires, NOW.after(jwt_svid_ttl));
@@ -35,10 +38,12 @@ fn token_lasts_as_long_as_its_entry_says() {
 
 #[test]
 fn token_names_its_agent() {
-    let (test_ca, host) = (TestCa::new("example.org"), AgentName::parse("host-1").expect("valid name"));
+    let test_ca = TestCa::new("example.org");
+    let host = AgentName::parse("host-1").expect("valid name");
     let identity = &sole_identity(&test_ca.entry(&[], types::limits::SVID_TTL_DEFAULT));
     let bundle = Bundle::from_authorities(test_ca.grant().trust_domain.clone(), 0, [&test_ca.authority]);
-    let (audience, serial) = ([DB.to_owned()], Serial::from_random([1; 32]));
+    let audience = [DB.to_owned()];
+    let serial = Serial::from_random([1; 32]);
     for agent in [Some(&host), None] {
         let grant = test_ca.grant();
         let request = JwtSigningRequest { identity, agent, grant, audience: &audience, issuer: None, serial, now: NOW };
@@ -63,7 +68,8 @@ impl TokenForger {
     }
 
     fn verify_with(&self, part: &str, name: &str, value: Value) -> Result<(), JwtRefusal> {
-        let (mut header, mut claims) = (self.header.clone(), self.claims.clone());
+        let mut header = self.header.clone();
+        let mut claims = self.claims.clone();
         let object = if part == "header" { &mut header } else { &mut claims }.as_object_mut().expect("JSON object");
         if value == Value::Null {
             drop(object.remove(name))
@@ -149,7 +155,8 @@ fn p31_p32_p33_invalid_headers_are_rejected() {
 
 #[test]
 fn p34_p35_p36_invalid_claims_are_rejected() {
-    let (forger, now) = (TokenForger::new(), NOW.as_unix_seconds());
+    let forger = TokenForger::new();
+    let now = NOW.as_unix_seconds();
     for (name, value) in
         [("aud", json!(DB)), ("exp", json!(f64::from(u32::MAX))), ("nbf", json!(now + 9)), ("iat", json!(now + 59))]
     {
@@ -170,7 +177,8 @@ fn p34_p35_p36_invalid_claims_are_rejected() {
 
 #[test]
 fn p37_only_own_trust_domain_verifies_token() {
-    let (ours, theirs) = (TestCa::new("example.org"), TestCa::new("other.org"));
+    let ours = TestCa::new("example.org");
+    let theirs = TestCa::new("other.org");
     let token = issue_token(&theirs, &[DB], NOW).expect("issues").token;
     assert!(matches!(verify(&token, DB, &[&ours.bundle()], NOW), Err(JwtRefusal::UnknownTrustDomain(_))));
     assert!(verify(&token, DB, &[&ours.bundle(), &theirs.bundle()], NOW).is_ok());

@@ -17,7 +17,8 @@ const SERIAL: [u8; 20] = [0x41; 20];
 
 /// Lints a valid SVID after applying `modify` to it. Returns the part that is wrong as the error.
 fn lint_modified_svid(modify: impl FnOnce(&mut CertificateParams)) -> Result<(), &'static str> {
-    let (test_ca, workload) = (TestCa::new("example.org"), P256Signer::generate());
+    let test_ca = TestCa::new("example.org");
+    let workload = P256Signer::generate();
     check(&test_ca, &workload, forge(&test_ca, &workload, modify))
 }
 
@@ -94,7 +95,8 @@ fn p13_p19_authority_uri_is_trust_domain_id() {
 
 #[test]
 fn p14_authority_signs_id_and_key() {
-    let (test_ca, workload) = (TestCa::new("example.org"), P256Signer::generate());
+    let test_ca = TestCa::new("example.org");
+    let workload = P256Signer::generate();
     let good = forge(&test_ca, &workload, |_| ());
     assert_eq!(check(&test_ca, &P256Signer::generate(), good.clone()), Err("public key"));
     let other = TestCa::new("example.org");
@@ -119,7 +121,8 @@ fn p18_empty_subject_requires_critical_san() {
 
 #[test]
 fn p19_p21_only_authority_is_ca() {
-    let (unlimited, limited) = (BasicConstraints::Unconstrained, BasicConstraints::Constrained);
+    let unlimited = BasicConstraints::Unconstrained;
+    let limited = BasicConstraints::Constrained;
     for wrong in [IsCa::ExplicitNoCa, IsCa::NoCa, IsCa::Ca(unlimited), IsCa::Ca(limited(1))] {
         assert_eq!(lint_modified_authority(|p| p.is_ca = wrong), Err("basic constraints"));
     }
@@ -202,7 +205,8 @@ fn serial_numbers_are_long_and_positive() {
 
 #[test]
 fn input_must_be_exactly_one_certificate() {
-    let (test_ca, workload) = (TestCa::new("example.org"), P256Signer::generate());
+    let test_ca = TestCa::new("example.org");
+    let workload = P256Signer::generate();
     let good = forge(&test_ca, &workload, |_| ());
     assert_eq!(check(&test_ca, &workload, [&good[..], &good[..]].concat()), Err("encoding"));
     assert_eq!(check(&test_ca, &workload, Vec::new()), Err("encoding"));
@@ -212,7 +216,8 @@ fn input_must_be_exactly_one_certificate() {
 
 #[test]
 fn unsafe_descriptions_are_not_signed() {
-    let (test_ca, key) = (TestCa::new("example.org"), requested_key(&P256Signer::generate()));
+    let test_ca = TestCa::new("example.org");
+    let key = requested_key(&P256Signer::generate());
     let sign = |spec: CertificateSpec<'_>, signer: &P256Signer| match spec.sign_with(
         Some(&test_ca.parsed_root()),
         signer,
@@ -222,7 +227,8 @@ fn unsafe_descriptions_are_not_signed() {
         Err(CaError::Lint(failure)) => failure.0,
         Err(other) => panic!("{other}"),
     };
-    let (validity, name) = (NOW..NOW.after(SVID_TTL_DEFAULT), |text: &str| vec![AltName::Dns(text.to_owned())]);
+    let validity = NOW..NOW.after(SVID_TTL_DEFAULT);
+    let name = |text: &str| vec![AltName::Dns(text.to_owned())];
     let leaf =
         || CertificateSpec { names: name("a.example"), ..CertificateSpec::leaf(&key, serial(), validity.clone()) };
     let subject = der::name([(attribute::COMMON_NAME, der::UTF8_STRING, "CA")]);
@@ -252,7 +258,8 @@ fn name_constraints_are_encoded_as_rcgen_encodes_them() {
         ],
         excluded_subtrees: vec![GeneralSubtree::Rfc822Name("example.org".to_owned())],
     });
-    let (key, subject) = (requested_key(&signer), der::name([(attribute::COMMON_NAME, der::UTF8_STRING, "CA")]));
+    let key = requested_key(&signer);
+    let subject = der::name([(attribute::COMMON_NAME, der::UTF8_STRING, "CA")]);
     let spec = CertificateSpec {
         permitted: vec![AltName::Dns("example.org".to_owned()), AltName::IpRange("10.1.0.0/16".parse().expect("CIDR"))],
         excluded: vec![AltName::Email("example.org".to_owned())],

@@ -224,7 +224,8 @@ impl Signer for IssuerKey {
     }
 
     fn signature(&self, message: &[u8]) -> Result<Vec<u8>, CaError> {
-        let (scheme, input) = (self.key_type.scheme().0, SignatureInput::Message(message));
+        let scheme = self.key_type.scheme().0;
+        let input = SignatureInput::Message(message);
         if let Some((sign, hash)) = self.external.as_ref().zip(scheme.hash()) {
             let mut hasher = MessageHasher::new(hash);
             hasher.update(message);
@@ -294,7 +295,8 @@ mod tests {
 
     #[test]
     fn ml_dsa_key_signs_a_root_but_gets_no_svid() {
-        let (subject, now) = (Subject::parse("CN=Example").expect("valid subject"), Time(1_800_000_000_000));
+        let subject = Subject::parse("CN=Example").expect("valid subject");
+        let now = Time(1_800_000_000_000);
         for key_type in [IssuerKeyType::MlDsa44, IssuerKeyType::MlDsa65, IssuerKeyType::MlDsa87] {
             let key = IssuerKey::generate(key_type).expect("generates");
             key.self_signed(&subject, 0, Serial::from_random([1; 32]), Millis::from_days(30), now).expect("signs");

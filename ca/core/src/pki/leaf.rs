@@ -105,7 +105,8 @@ fn check(
     let not_before = whole_seconds(now.before(profile.backdate())).max(chain_start);
     // The validity period includes its last second (RFC 5280 §4.1.2.5).
     let longest = not_before.after(profile.longest_period()).before(Millis::from_secs(1));
-    let (not_after, chain_end) = (whole_seconds(now.after(ttl).min(longest)), chain.not_after());
+    let not_after = whole_seconds(now.after(ttl).min(longest));
+    let chain_end = chain.not_after();
     let problem = if now >= chain_end {
         format!("the certificate issuer's chain expired at {chain_end}: ask an admin to renew the issuer")
     } else if request.ttl.is_some() && not_after > chain_end {

@@ -50,7 +50,9 @@ pub(super) fn build(certificates: &[Vec<u8>], spki: &[u8], now: Time) -> Result<
     let own = candidates.iter().filter(|certificate| certificate.x509.public_key().raw == spki);
     let mut pending: Vec<Vec<&CaCertificate<'_>>> = own.map(|certificate| vec![certificate]).collect();
     let wrong_key = "none of the certificates is for this issuer's key; have the CA sign the issuer's current CSR";
-    let (mut complete, mut problem, mut links_left) = (Vec::new(), (0, wrong_key.to_owned()), LINKS_CHECKED_MAX);
+    let mut complete = Vec::new();
+    let mut problem = (0, wrong_key.to_owned());
+    let mut links_left = LINKS_CHECKED_MAX;
     while let Some(path) = pending.pop() {
         let Some(last) = path.last().copied() else { continue };
         let mut fail = |progress: usize, message: String| {
@@ -94,9 +96,14 @@ impl<'a> CaCertificate<'a> {
     /// Parses exactly one certificate. Defects are reported only if it becomes part of a path.
     pub(super) fn parse(der: &'a [u8]) -> Result<Self, String> {
         let x509 = parse_x509(der).map_err(|_| "one of the certificates is malformed")?;
-        let (mut key_id, mut issuer_key_id): (&[u8], &[u8]) = (&[], &[]);
-        let (mut usages, mut constraints) = (Usage::ALL.to_vec(), Some(NameConstraints::default()));
-        let (mut path_length, mut key_usage, mut defect, mut seen) = (None, None, None, BTreeSet::<Vec<u8>>::new());
+        let mut key_id: &[u8] = &[];
+        let mut issuer_key_id: &[u8] = &[];
+        let mut usages = Usage::ALL.to_vec();
+        let mut constraints = Some(NameConstraints::default());
+        let mut path_length = None;
+        let mut key_usage = None;
+        let mut defect = None;
+        let mut seen = BTreeSet::<Vec<u8>>::new();
         for extension in x509.tbs_certificate.extensions() {
             let oid = encode_tlv(der::OID, extension.oid.as_bytes());
             match extension.parsed_extension() {

@@ -117,7 +117,9 @@ static ATTRIBUTE_TYPES: [AttributeType; 7] = [
 
 /// Splits at unescaped commas. A backslash escapes a special character of RFC 4514, and is otherwise kept.
 fn split(text: &str) -> Vec<String> {
-    let (mut parts, mut part, mut characters) = (Vec::new(), String::new(), text.chars().peekable());
+    let mut parts = Vec::new();
+    let mut part = String::new();
+    let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
         match character {
             ',' => parts.push(std::mem::take(&mut part)),
@@ -133,7 +135,8 @@ fn parse_attribute(text: &str) -> Result<(&'static AttributeType, String), Strin
     let (name, value) = text.split_once('=').ok_or_else(|| {
         format!("`{}` is not TYPE=VALUE (write a comma inside a value as `\\,`)", excerpt(text.trim()))
     })?;
-    let (name, value) = (name.trim(), value.trim());
+    let name = name.trim();
+    let value = value.trim();
     let kind = ATTRIBUTE_TYPES.iter().find(|kind| kind.name.eq_ignore_ascii_case(name));
     let kind = kind.ok_or_else(|| format!("`{}` is not one of CN, OU, O, L, ST, C and DC", excerpt(name)))?;
     let (is_valid, expected) = match kind.tag {

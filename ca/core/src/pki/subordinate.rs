@@ -170,11 +170,13 @@ mod tests {
 
     #[test]
     fn every_kind_of_name_is_constrained() {
-        let (now, serial) = (Time(1_893_456_000_000), Serial::from_random([1; 32]));
+        let now = Time(1_893_456_000_000);
+        let serial = Serial::from_random([1; 32]);
         let [root, own] = [(); 2].map(|()| IssuerKey::generate(IssuerKeyType::EcdsaP256).expect("generates"));
         let subject = Subject::parse("CN=Root").expect("valid subject");
         let key = CertificateRequest::ca_key(&own.certificate_request(&subject, 5).expect("signs")).expect("valid");
-        let (profile, names) = (delegation("spiffe://*.consul/*"), [CertificateName::Common("a b CA".to_owned())]);
+        let profile = delegation("spiffe://*.consul/*");
+        let names = [CertificateName::Common("a b CA".to_owned())];
         let request = LeafRequest { profile: &profile, key: &key, names: &names, ttl: None, serial, urls: None, now };
         let sign = |length| {
             issue(

@@ -65,8 +65,10 @@ fn bad_chains_are_rejected_with_the_reason() {
 
 #[test]
 fn svids_chain_to_the_root_of_an_issuer_that_certifies_their_authority() {
-    let (ca, issuer) = (crate::testkit::TestCa::new("example.org"), chain("pss root"));
-    let (trust_domain, now) = (&ca.trust_domain, crate::testkit::NOW);
+    let ca = crate::testkit::TestCa::new("example.org");
+    let issuer = chain("pss root");
+    let trust_domain = &ca.trust_domain;
+    let now = crate::testkit::NOW;
     assert_eq!(issuer.check_certifies_authorities(trust_domain, now), Ok(()));
     let certified = issuer.certify_authority(&issuer_key(), &ca.authority, serial(1), None).expect("signs");
     let leaf = ca.issue(&crypto::sign::P256Signer::generate()).certificate.into_der();
@@ -243,7 +245,9 @@ fn request_may_have_a_final_dot_bare_base64_or_names_that_are_replaced() {
 
 #[test]
 fn pss_key_is_certified_only_for_signatures() {
-    let (profile, key, names) = (&profile(), &requested_key("pss-key"), &names("db.example.org"));
+    let profile = &profile();
+    let key = &requested_key("pss-key");
+    let names = &names("db.example.org");
     let request = LeafRequest { profile, key, names, ttl: None, serial: serial(1), urls: None, now: NOW };
     let leaf = issue(&issuer_key(), &chain("issuer policy root"), &request).expect("issues");
     let parsed = ParsedCertificate::parse(&leaf.der).expect("DER");
@@ -270,11 +274,13 @@ fn leaf_copies_the_issuers_subject_and_key_identifier() {
 fn profile_adds_its_attributes_to_the_subject() {
     let subject_of = |issuer: &str, subject: &str, wanted: &str| {
         let profile = &Profile { subject: Profile::parse_subject(subject).ok()?, ..profile() };
-        let (key, names) = (&requested_key("rsa2048"), &names(wanted));
+        let key = &requested_key("rsa2048");
+        let names = &names(wanted);
         let request = LeafRequest { profile, key, names, ttl: None, serial: serial(1), urls: None, now: NOW };
         Some(inspect(&issue(&issuer_key(), &chain(issuer), &request).ok()?.der).expect("parses").subject)
     };
-    let (plain, directory) = ("issuer policy root", "directory directory-policy root");
+    let plain = "issuer policy root";
+    let directory = "directory directory-policy root";
     for (issuer, subject, name, expected) in [
         (plain, "ou=Pay, O=Example", "db.example.org", Some("O=Example, OU=Pay, CN=db.example.org")),
         (plain, "O=Example", "10.0.0.1", Some("O=Example")),
@@ -288,7 +294,8 @@ fn profile_adds_its_attributes_to_the_subject() {
 #[test]
 fn subject_is_empty_if_no_common_name_is_possible() {
     let long = format!("{}.example.org", "a".repeat(60));
-    let (plain, directory) = (chain("issuer policy root"), chain("directory directory-policy root"));
+    let plain = chain("issuer policy root");
+    let directory = chain("directory directory-policy root");
     for (chain, name) in [(&plain, long.as_str()), (&plain, "10.0.0.1"), (&directory, "db.example.org")] {
         let parsed = ParsedCertificate::parse(&sign(chain, name, None).expect(name).der).expect(name);
         assert_eq!(parsed.subject, der::EMPTY_NAME, "{name}");
@@ -298,7 +305,8 @@ fn subject_is_empty_if_no_common_name_is_possible() {
 
 #[test]
 fn lifetime_is_limited_by_the_profile_and_the_chain() {
-    let (long, short) = (chain("issuer policy root"), chain("short policy root"));
+    let long = chain("issuer policy root");
+    let short = chain("short policy root");
     let default = sign(&long, "example.org", None).expect("issues");
     assert_eq!((default.not_before, default.not_after), (NOW.before(SVID_BACKDATE), NOW.after(Millis::from_days(90))));
     let brief = Millis::from_secs(30);
@@ -332,13 +340,16 @@ fn generated_keys_make_valid_requests_and_roots() {
 #[test]
 fn faulty_signature_is_caught_always_if_stored_and_by_sample_if_not() {
     let other = IssuerKey::generate(IssuerKeyType::EcdsaP256).expect("generates");
-    let (pkcs8, spki) =
-        (crypto::SecretBytes::from_vec(other.pkcs8().expose().to_vec()), issuer_key().spki_der().to_vec());
+    let pkcs8 = crypto::SecretBytes::from_vec(other.pkcs8().expose().to_vec());
+    let spki = issuer_key().spki_der().to_vec();
     let faulty = IssuerKey::from_authenticated(IssuerKeyType::EcdsaP256, pkcs8, spki.clone());
     let faulty_hsm = IssuerKey::external(IssuerKeyType::EcdsaP256, spki, Box::new(|_| Some(vec![0; 70])));
-    let (chain, key, names) = (chain("issuer policy root"), &requested_key("p384"), &names("example.org"));
+    let chain = chain("issuer policy root");
+    let key = &requested_key("p384");
+    let names = &names("example.org");
     let caught = |issuer: &IssuerKey, skip_inventory, days| {
-        let (profile, ttl) = (&Profile { skip_inventory, ..profile() }, Some(Millis::from_days(days)));
+        let profile = &Profile { skip_inventory, ..profile() };
+        let ttl = Some(Millis::from_days(days));
         let request = |byte| LeafRequest { profile, key, names, ttl, serial: serial(byte), urls: None, now: NOW };
         (0..32).filter(|byte| issue(issuer, &chain, &request(*byte)).is_err()).count()
     };
@@ -377,7 +388,8 @@ fn empty_ip_constraint_excludes_only_addresses() {
 #[test]
 fn ocsp_request_names_one_certificate_in_any_encoding() {
     use base64::Engine as _;
-    let (own, renamed) = (chain("issuer policy root"), chain("renamed root"));
+    let own = chain("issuer policy root");
+    let renamed = chain("renamed root");
     for file in ["pki/ocsp-sha1.der", "pki/ocsp-sha256.der"].map(fixture) {
         let request = OcspRequest::parse(&file).expect("parses");
         assert_eq!(Some(request.serial), Serial::from_integer(&[0, 0x80]));
@@ -452,7 +464,8 @@ fn range_of_all_addresses_claims_none() {
 #[test]
 fn caller_gets_only_its_own_names() {
     let caller = Some("spiffe://td/ns/pay/{service}".parse().expect("valid template"));
-    let (common_names, dns_patterns) = (texts("{service}"), texts("{service}.pay.org *.{service}.pay.org"));
+    let common_names = texts("{service}");
+    let dns_patterns = texts("{service}.pay.org *.{service}.pay.org");
     let own = Profile { caller, common_names, dns_patterns, ..profile() };
     assert_eq!(own.validate(), Ok(()));
     let for_caller = |text: &str| own.for_caller(&types::Principal::parse(text).expect(text));
@@ -529,11 +542,13 @@ fn leaf_has_the_chosen_names_usages_and_backdating() {
         max_ttl: Millis::from_hours(1),
         ..profile()
     };
-    let (key, names) = (&requested_key("rsa2048"), &names("CN=system:node:a spiffe://cluster.local/a a@example.org"));
+    let key = &requested_key("rsa2048");
+    let names = &names("CN=system:node:a spiffe://cluster.local/a a@example.org");
     let request =
         LeafRequest { profile, key, names, ttl: Some(profile.max_ttl), serial: serial(1), urls: None, now: NOW };
     let leaf = issue(&issuer_key(), &chain("issuer policy root"), &request).expect("issues");
-    let (info, parsed) = (inspect(&leaf.der).expect("parses"), ParsedCertificate::parse(&leaf.der).expect("DER"));
+    let info = inspect(&leaf.der).expect("parses");
+    let parsed = ParsedCertificate::parse(&leaf.der).expect("DER");
     assert_eq!((info.subject.as_str(), info.names.as_slice()), ("CN=system:node:a", &names[1..]));
     assert_eq!(parsed.key_usage, Some(1 << 1), "an RSA key cannot agree on keys");
     let smart_card = b"\x06\x0a\x2b\x06\x01\x04\x01\x82\x37\x14\x02\x02";
@@ -590,7 +605,9 @@ fn profile() -> Profile {
 }
 
 fn sign(chain: &Chain, wanted: &str, ttl: Option<Millis>) -> Result<Leaf, Refusal> {
-    let (profile, key, names) = (&profile(), &requested_key("rsa2048"), &names(wanted));
+    let profile = &profile();
+    let key = &requested_key("rsa2048");
+    let names = &names(wanted);
     let request = LeafRequest { profile, key, names, ttl, serial: serial(1), urls: None, now: NOW };
     issue(&issuer_key(), chain, &request).map_err(|error| match error {
         IssueError::Refused(refusal) => refusal,

@@ -48,7 +48,8 @@ fn active(node: u64, name: u8, at: Time) -> Authority {
 
 fn due(now: Time, authorities: &[Authority], voters: &[u64], holders: &[SvidHolder]) -> Vec<DueAction> {
     let voters = voters.iter().copied().map(NodeId).collect();
-    let (svid_ttl_max, federation_refresh_interval) = (SVID_TTL_DEFAULT, Millis::ZERO);
+    let svid_ttl_max = SVID_TTL_DEFAULT;
+    let federation_refresh_interval = Millis::ZERO;
     due_actions(
         now,
         authorities,
@@ -115,7 +116,8 @@ fn p57_activation_waits_for_live_agents() {
 #[test]
 fn p57_activation_waits_three_federation_refreshes() {
     let records = [active(1, 1, NOW), published(2, 2, NOW)];
-    let (voters, minutes) = ([NodeId(1), NodeId(2)].into(), |n: u64| Millis::from_secs(60 * n));
+    let voters = [NodeId(1), NodeId(2)].into();
+    let minutes = |n: u64| Millis::from_secs(60 * n);
     let may_activate = |after, federation_refresh_interval| {
         let context = RotationContext {
             voters: &voters,
@@ -237,7 +239,8 @@ fn uncertified_authority_waits_while_a_certified_one_can_sign() {
     };
     // The certified authority is another voter's, to which this one relays.
     let records = [active(1, 1, NOW), published(2, 2, hours(60))];
-    let (old, new) = (records[0].key, records[1].key);
+    let old = records[0].key;
+    let new = records[1].key;
     assert!(may_activate(hours(60), &records, &[old, new]));
     assert!(!may_activate(hours(139), &records, &[old]));
     let end = chain_end(&records, &[old]).expect("one is certified");
@@ -332,7 +335,8 @@ impl Model {
         let holders: Vec<_> = self.agents.iter().map(holder).collect();
         loop {
             let voters = self.voters.clone();
-            let (svid_ttl_max, federation_refresh_interval) = (SVID_TTL_DEFAULT, Millis::ZERO);
+            let svid_ttl_max = SVID_TTL_DEFAULT;
+            let federation_refresh_interval = Millis::ZERO;
             let context = RotationContext {
                 voters: &voters,
                 holders: &holders,
@@ -446,7 +450,8 @@ impl Model {
     /// Taints an active authority, or requests its rotation.
     fn taint_or_rotate(&mut self, index: usize, tainted: bool) {
         self.sequence += 1;
-        let (now, sequence) = (self.now, self.sequence);
+        let now = self.now;
+        let sequence = self.sequence;
         let mut active = self.authorities.iter_mut().filter(|a| a.state == AuthorityState::Active);
         match active.nth(index) {
             Some(authority) if tainted => authority.advance(Step::Taint, now, sequence).expect("authority is active"),

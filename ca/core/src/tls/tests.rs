@@ -97,7 +97,8 @@ fn either_side_rejects_unaccepted_peer() {
 
 #[test]
 fn either_side_rejects_foreign_or_expired_peer() {
-    let (test_ca, foreign) = (TestCa::new("example.org"), TestCa::new("foreign.org"));
+    let test_ca = TestCa::new("example.org");
+    let foreign = TestCa::new("foreign.org");
     let any = || SpiffeVerifier::new(bundles(&test_ca), AcceptedPeers::Any);
     let unknown = Err(CertificateError::UnknownIssuer.into());
     assert_eq!(handshake(identity(&foreign), identity(&test_ca), any(), any(), NOW), unknown);

@@ -87,7 +87,8 @@ fn p22_p24_usages_must_allow_tls_authentication() {
 #[test]
 fn p25_dates_are_checked() {
     let test_ca = TestCa::new("example.org");
-    let (issued, bundles) = (test_ca.issue(&P256Signer::generate()), test_ca.bundle().into());
+    let issued = test_ca.issue(&P256Signer::generate());
+    let bundles = test_ca.bundle().into();
     let verify_at = |now| verify(&[issued.certificate.der()], &bundles, now);
     assert_eq!(verify_at(issued.not_before), Ok(test_ca.id()));
     assert_eq!(verify_at(issued.not_before.before(Millis(1_000))), Err(PeerRefusal::NotValidYet));
@@ -98,7 +99,8 @@ fn p25_dates_are_checked() {
 #[test]
 fn p25_any_flipped_byte_is_rejected() {
     let test_ca = TestCa::new("example.org");
-    let (issued, bundles) = (test_ca.issue(&P256Signer::generate()), test_ca.bundle().into());
+    let issued = test_ca.issue(&P256Signer::generate());
+    let bundles = test_ca.bundle().into();
     for index in 0..issued.certificate.der().len() {
         let mut bad = issued.certificate.der().to_vec();
         bad[index] ^= 1;
@@ -115,7 +117,8 @@ fn p25_unknown_critical_extensions_are_refused() {
 
 #[test]
 fn p26_p46_p59_only_own_trust_domain_verifies_leaf() {
-    let (ours, theirs) = (TestCa::new("example.org"), TestCa::new("partner.org"));
+    let ours = TestCa::new("example.org");
+    let theirs = TestCa::new("partner.org");
     let bundles = Bundles::new([ours.bundle(), theirs.bundle()]);
     let workload = P256Signer::generate();
     assert_eq!(verify(&[theirs.issue(&workload).certificate.der()], &bundles, NOW), Ok(theirs.id()));
@@ -132,7 +135,8 @@ fn p26_p46_p59_only_own_trust_domain_verifies_leaf() {
 
 #[test]
 fn p26_trust_domain_without_bundle_is_unknown() {
-    let (ours, theirs) = (TestCa::new("example.org"), TestCa::new("partner.org"));
+    let ours = TestCa::new("example.org");
+    let theirs = TestCa::new("partner.org");
     let leaf = theirs.issue(&P256Signer::generate());
     let refused = verify(&[leaf.certificate.der()], &ours.bundle().into(), NOW);
     assert_eq!(refused, Err(PeerRefusal::UnknownTrustDomain(theirs.trust_domain)));
@@ -151,7 +155,8 @@ fn p43_empty_bundle_rejects_all_peers() {
 #[test]
 fn chain_length_is_limited() {
     let test_ca = TestCa::new("example.org");
-    let (issued, bundles) = (test_ca.issue(&P256Signer::generate()), test_ca.bundle().into());
+    let issued = test_ca.issue(&P256Signer::generate());
+    let bundles = test_ca.bundle().into();
     assert_eq!(verify(&[], &bundles, NOW), Err(PeerRefusal::NoCertificate));
     let long = vec![issued.certificate.der(); PEER_CHAIN_MAX + 1];
     assert_eq!(verify(&long, &bundles, NOW), Err(PeerRefusal::ChainTooLong));
@@ -173,7 +178,8 @@ fn verify_with_intermediate(modify: impl FnOnce(&mut CertificateParams)) -> Resu
         params.subject_alt_names = vec![uri("spiffe://foreign.org")];
         params
     };
-    let (root_params, mut intermediate_params) = (ca("root"), ca("middle"));
+    let root_params = ca("root");
+    let mut intermediate_params = ca("middle");
     modify(&mut intermediate_params);
     let root_der = root_params.self_signed(&root).expect("encodes");
     let intermediate_der = intermediate_params

@@ -95,7 +95,8 @@ pub(super) async fn advance_authorities(unsealed: &UnsealedNode, state: &State) 
 
 async fn publish_authority(node: &Node, unsealed: &UnsealedNode, state: &State) -> Result<(), Refusal> {
     let trust_domain = state.trust_domain().ok_or_else(|| internal("the cluster is not initialized"))?;
-    let (signer, jwt_signer) = (P256Signer::generate(), P256Signer::generate());
+    let signer = P256Signer::generate();
+    let jwt_signer = P256Signer::generate();
     let jwt_key = jwt_signer.public_point();
     let serial = Serial::from_random(crypto::entropy::array());
     // Truncate to whole seconds, as X.509 does, because `apply` compares the proposed times with the certificate.

@@ -38,12 +38,14 @@ pub(super) async fn run(unsealed: Arc<UnsealedNode>) {
 }
 
 async fn certify_due_authorities(unsealed: &Arc<UnsealedNode>) -> Result<(), Refusal> {
-    let (state, node) = (unsealed.state(), unsealed.node);
+    let state = unsealed.state();
+    let node = unsealed.node;
     let issuer = state.svid_issuer().and_then(|name| state.certificate_issuer(name));
     let uses_hsm = issuer.is_some_and(state::rows::CertificateIssuer::uses_hsm);
     let due: Vec<Authority> = state.uncertified_authorities().filter(|due| due.node == node).cloned().collect();
     for authority in due {
-        let (signer, state) = (Arc::clone(unsealed), state.clone());
+        let signer = Arc::clone(unsealed);
+        let state = state.clone();
         let work = move || sign(&signer, &state, &authority);
         let certificate = Box::new(unsealed.keyring.run_signing(uses_hsm, None, work).await?);
         unsealed.propose_own(Command::Authority(AuthorityCommand::Certify { node, certificate })).await?;

@@ -21,7 +21,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// Takes samples until the node is sealed or stopped.
 pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     loop {
-        let (state, start) = (unsealed.state(), Instant::now());
+        let state = unsealed.state();
+        let start = Instant::now();
         let now = effective_time(&state);
         let sample = tokio::task::spawn_blocking(move || take_sample(&state, now)).await.ok();
         node.local::<PkiMetrics>().set_sample(sample);

@@ -83,7 +83,8 @@ async fn refresh_bundle(node: &Node, unsealed: &UnsealedNode, state: StateView, 
     if stored.is_ok_and(|stored| !is_newer(&bundle, &stored)) {
         return;
     }
-    let (trust_domain, revision) = (due.name.clone(), due.row.revision);
+    let trust_domain = due.name.clone();
+    let revision = due.row.revision;
     let update = FederationCommand::UpdateBundle { trust_domain, revision, document };
     let command = Command::Federation(update);
     match unsealed.propose_as_leader(command).await {
@@ -121,7 +122,8 @@ mod tests {
         };
         let is_due = |document: &str, set: u64, secs: u64| {
             let endpoint = Endpoint { url: "https://there.example".to_owned(), profile: EndpointProfile::Web };
-            let (document, revision) = (document.to_owned(), Revision(set));
+            let document = document.to_owned();
+            let revision = Revision(set);
             let row =
                 rows::Federation { endpoint: Some(endpoint), document, changed: Time(0), revision, fetch_error: None };
             let fetched_at = Instant::now().checked_sub(Duration::from_secs(secs)).expect("valid instant");

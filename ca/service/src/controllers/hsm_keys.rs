@@ -18,7 +18,8 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     let hsm = Arc::clone(&unsealed.keyring.hsm);
     let checks = async {
         loop {
-            let (state, used) = (unsealed.state(), Arc::clone(&hsm));
+            let state = unsealed.state();
+            let used = Arc::clone(&hsm);
             let result = unsealed.keyring.run_signing(true, None, move || check(&used, &state)).await;
             let problem = result.err().map(|refusal| refusal.message);
             node.local::<PkiMetrics>().issuer_hsm_unavailable.set(i64::from(problem.is_some()));

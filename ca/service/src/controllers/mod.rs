@@ -19,7 +19,8 @@ use self::serving_certificates::CertificateRenewer;
 
 /// Spawns the tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
 pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>) {
-    let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
+    let node = || Arc::clone(node);
+    let unsealed = || Arc::clone(tasks);
     tasks.spawn("authority", authority::run(node(), unsealed()));
     tasks.spawn("authority certificates", authority_certificates::run(unsealed()));
     tasks.spawn("serving certificate renewal", CertificateRenewer::new(node(), unsealed()).run());

@@ -41,11 +41,15 @@ impl CertificateRenewer {
     /// Runs until the node is sealed or stopped.
     pub(crate) async fn run(mut self) {
         let stop = self.unsealed.stop.clone();
-        let (mut last_success, mut last_warning) = (Instant::now(), Instant::now());
+        let mut last_success = Instant::now();
+        let mut last_warning = Instant::now();
         let renewing = async {
             loop {
                 match self.reconcile().await {
-                    Ok(()) => (last_success, last_warning) = (Instant::now(), Instant::now()),
+                    Ok(()) => {
+                        last_success = Instant::now();
+                        last_warning = Instant::now();
+                    }
                     Err(refusal) if last_warning.elapsed() >= WARNING_INTERVAL => {
                         tracing::warn!(%refusal, "cannot renew this node's serving certificate");
                         last_warning = Instant::now();
@@ -104,8 +108,8 @@ impl CertificateRenewer {
         let now = self.unsealed.now();
         let is_active = |issuer| state.authority(&issuer).is_some_and(|ca| ca.state == AuthorityState::Active);
         let is_current = |existing: &Arc<Certificate>| {
-            let (presented, signers) =
-                (existing.certified.cert.iter().skip(1), state.authority_chain(&existing.issuer));
+            let presented = existing.certified.cert.iter().skip(1);
+            let signers = state.authority_chain(&existing.issuer);
             is_active(existing.issuer)
                 && existing.is_fresh(names, now)
                 && presented.map(|der| &**der).eq(signers.iter().map(Vec::as_slice))
@@ -146,7 +150,8 @@ impl CertificateRenewer {
         let certified = self.node.identity.with_chain(chain).map_err(internal)?;
         // Use the certificate's own dates, because the signer may not have applied a time reset yet.
         let valid = validity(&certified)?;
-        let (issued, not_after) = (valid.start.after(SVID_BACKDATE), valid.end);
+        let issued = valid.start.after(SVID_BACKDATE);
+        let not_after = valid.end;
         Ok(Arc::new(Certificate { certified, issuer, names: names.clone(), issued, not_after }))
     }
 }

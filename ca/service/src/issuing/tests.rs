@@ -21,8 +21,9 @@ async fn submit<T: Send + 'static>(
 
 /// Returns single-core signers whose thread is blocked by a request of caller 0 until the sender is dropped.
 fn blocked_signers() -> (Signers, mpsc::Sender<()>) {
-    let (signers, (release, release_rx), (started_tx, started_rx)) =
-        (started_signers(1), mpsc::channel(), mpsc::channel());
+    let signers = started_signers(1);
+    let (release, release_rx) = mpsc::channel();
+    let (started_tx, started_rx) = mpsc::channel();
     let mut first = Box::pin(submit(&signers, 0, move || (started_tx.send(()), release_rx.recv())));
     assert!(first.as_mut().now_or_never().is_none());
     started_rx.recv().expect("request starts");
@@ -32,7 +33,8 @@ fn blocked_signers() -> (Signers, mpsc::Sender<()>) {
 
 #[tokio::test]
 async fn queue_is_fair_and_bounded() {
-    let ((signers, release), (executed_tx, served)) = (blocked_signers(), mpsc::channel());
+    let (signers, release) = blocked_signers();
+    let (executed_tx, served) = mpsc::channel();
     let enqueue = |n: usize| {
         let executed_tx = executed_tx.clone();
         let enqueue =
@@ -56,10 +58,12 @@ async fn queue_is_fair_and_bounded() {
 
 #[tokio::test]
 async fn requests_use_every_core() {
-    let (signers, (started_tx, started)) = (started_signers(2), mpsc::channel());
+    let signers = started_signers(2);
+    let (started_tx, started) = mpsc::channel();
     let mut releases = Vec::new();
     for _ in 0..2 {
-        let ((release, release_rx), started_tx) = (mpsc::channel::<()>(), started_tx.clone());
+        let (release, release_rx) = mpsc::channel::<()>();
+        let started_tx = started_tx.clone();
         let mut request = Box::pin(submit(&signers, 0, move || (started_tx.send(()), release_rx.recv())));
         assert!(request.as_mut().now_or_never().is_none());
         started.recv_timeout(Duration::from_secs(60)).expect("the request starts while the other one blocks a thread");

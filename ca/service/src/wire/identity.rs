@@ -150,7 +150,8 @@ pub(crate) fn apply_entry_update(
     if mask.is_empty() {
         return Err(Refusal::invalid(format!("`update_mask` is missing: list one or more of {UPDATABLE_FIELDS}")));
     }
-    let (requested, mut updated) = (request.entry.clone().unwrap_or_default(), current);
+    let requested = request.entry.clone().unwrap_or_default();
+    let mut updated = current;
     for path in mask {
         match path.as_str() {
             "path" => updated.path.clone_from(&requested.path),

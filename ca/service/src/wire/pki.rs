@@ -205,7 +205,8 @@ pub(crate) fn parse_path_length(length: u32) -> Result<u8, Refusal> {
 
 fn parse_subordinate(profile: &wire::PkiProfile) -> Result<Option<SubordinateCa>, Refusal> {
     let for_issuer = (!profile.for_issuer.is_empty()).then(|| resource_name::certificate_issuer(&profile.for_issuer));
-    let (path_length, for_issuer) = (parse_path_length(profile.path_length)?, for_issuer.transpose()?);
+    let path_length = parse_path_length(profile.path_length)?;
+    let for_issuer = for_issuer.transpose()?;
     let allow_any_common_name = profile.allow_any_common_name;
     if !profile.subordinate_ca && (path_length > 0 || for_issuer.is_some() || allow_any_common_name) {
         return Err(Refusal::invalid(
@@ -222,7 +223,8 @@ pub(crate) fn certificate_summary(state: &State, serial: Serial, row: &Certifica
         None if row.not_after < now => wire::CertificateState::Expired,
         None => wire::CertificateState::Valid,
     };
-    let (namespace, serial) = (&row.namespace, serial.to_hex());
+    let namespace = &row.namespace;
+    let serial = serial.to_hex();
     let profile = row.profile.as_ref().map(|name| format!("namespaces/{namespace}/certificateProfiles/{name}"));
     wire::Certificate {
         name: format!("namespaces/{namespace}/certificates/{serial}"),

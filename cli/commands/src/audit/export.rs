@@ -61,8 +61,11 @@ pub(super) async fn run(out: &Path, client: &Client, context: &Context) -> Resul
     }
     publish(staging.path(), &target).map_err(|error| Failure::from_file_error("create", out, &error))?;
     warn_unreachable(&heads);
-    let (dir, logs, records) = (out.display().to_string(), report.logs.len(), report.records);
-    let (key, gaps) = (heads.key.to_string(), gaps_json(&report.gaps));
+    let dir = out.display().to_string();
+    let logs = report.logs.len();
+    let records = report.records;
+    let key = heads.key.to_string();
+    let gaps = gaps_json(&report.gaps);
     let view = json!({ "dir": dir, "logs": logs, "records": records, "public_key": key, "gaps": gaps });
     let mut lines = vec![format!("exported {records} records of {logs} logs to {dir}")];
     lines.extend(report.gaps.iter().map(|gap| format!("gap: {gap}")));
@@ -201,7 +204,8 @@ async fn read_from_any(
     from: u64,
     until: u64,
 ) -> Result<Result<Chunk, Gap>, Failure> {
-    let (mut end, mut failures) = (until, Vec::new());
+    let mut end = until;
+    let mut failures = Vec::new();
     for _ in 0..nodes.len() {
         let Some(node) = nodes.first() else { break };
         match read_leaves(node, log, from, until).await {

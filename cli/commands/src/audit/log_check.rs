@@ -144,7 +144,9 @@ impl<'a> LogCheck<'a> {
     }
 
     fn compare_saved(&mut self, saved: &SavedHead, size: u64, gaps: &[Gap], source: Source) {
-        let (file, log, saved_size) = (&saved.file, self.log, saved.head.size);
+        let file = &saved.file;
+        let log = self.log;
+        let saved_size = saved.head.size;
         let signed_root = self.heads.iter().find(|head| head.size == saved_size).map(|head| head.root);
         // A `lost` gap fails verification by itself, so it is not also reported as a rollback.
         let is_lost = gaps.iter().any(|gap| {

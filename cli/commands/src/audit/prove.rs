@@ -73,13 +73,15 @@ async fn prove_inclusion(record_id: RecordId, client: &Client, context: &Context
         node.audit().get_inclusion_proof(request).await
     })
     .await?;
-    let (record, hashes) = (proof.record.unwrap_or_default(), parse_hashes(&proof.hashes));
+    let record = proof.record.unwrap_or_default();
+    let hashes = parse_hashes(&proof.hashes);
     if !verify_inclusion(leaf_hash(&record.leaf), index, &head, &hashes) {
         let message = format!("the inclusion proof from log `{log}` for record {index} is invalid");
         return Err(Failure::new(Exit::Unverified, message).hint("chancery audit verify"));
     }
     let leaf = String::from_utf8_lossy(&record.leaf).into_owned();
-    let (record, hashes) = (RecordView::from(record), to_base64(&hashes));
+    let record = RecordView::from(record);
+    let hashes = to_base64(&hashes);
     // `leaf` is the hashed form of the record. `hashes` is the Merkle path, from the leaf's sibling up to the root.
     let view = json!({ "record": record, "leaf": leaf, "index": index, "hashes": hashes, "checkpoint": checkpoint });
     let text = format!(
@@ -93,14 +95,16 @@ async fn prove_inclusion(record_id: RecordId, client: &Client, context: &Context
 
 async fn prove_consistency(path: &Path, client: &Client, context: &Context) -> Result<(), Failure> {
     let old_checkpoint = read_note(path).map_err(|error| Failure::from_file_error("read", path, &error))?;
-    let (heads, file) = (Heads::fetch(client).await?, path.display());
+    let heads = Heads::fetch(client).await?;
+    let file = path.display();
     if open_manifest(&old_checkpoint, &heads.key).is_ok() {
         let hint = "use `chancery audit verify --checkpoint`, or save one log with `chancery audit checkpoint --log`";
         return Err(Failure::new(Exit::Invalid, format!("`{file}` covers all logs, but a proof covers one")).hint(hint));
     }
     let old = open_checkpoint(&old_checkpoint, &heads.key)
         .map_err(|reason| Failure::new(Exit::Unverified, format!("cannot verify `{file}`: {reason}")))?;
-    let (log, old_size) = (old.log, old.size);
+    let log = old.log;
+    let old_size = old.size;
     let new_size = heads.manifest.head(log).map_or(0, |head| head.size);
     if old_size > new_size {
         let message = format!("rollback: `{file}` covers {old_size} records of log `{log}`, which now has {new_size}");

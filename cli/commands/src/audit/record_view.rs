@@ -77,7 +77,8 @@ impl RecordView {
     fn format_detail(&self, name: &str, value: &str) -> Option<String> {
         let plain = || Some(format!("{name}={}", quote(shorten_hash(value))));
         let Some(field) = name.strip_prefix("old_").or_else(|| name.strip_prefix("new_")) else { return plain() };
-        let (old, new) = (self.detail.get(&format!("old_{field}")), self.detail.get(&format!("new_{field}")));
+        let old = self.detail.get(&format!("old_{field}"));
+        let new = self.detail.get(&format!("new_{field}"));
         if (old.is_none() || new.is_none()) && !self.action.contains(".Update") {
             return plain();
         }
@@ -102,7 +103,8 @@ fn exact_duration(duration: Millis) -> String {
 
 /// Prints a note about records that are not available.
 pub(super) fn note_gap(gap: &Gap) {
-    let (start, end) = (gap.start_index, gap.end_index);
+    let start = gap.start_index;
+    let end = gap.end_index;
     let text = match LogName::parse(&gap.log).zip(GapCause::parse(&gap.cause)) {
         Some((log, cause)) => audit::Gap { log, start, end, cause }.to_string(),
         None => format!("records from {start} of {} are not available: {}", gap.log, gap.cause),

@@ -161,14 +161,17 @@ impl Show for Report {
             Table::new(["LOG", "RECORDS", "STATE"])
         };
         for log in &self.logs {
-            let (name, records) = (log.log.clone(), log.records.to_string());
+            let name = log.log.clone();
+            let records = log.records.to_string();
             match &log.address {
                 Some(address) => table.row([address.clone(), name, records, log.uncommitted.to_string(), log.state()]),
                 None => table.row([name, records, log.state()]),
             }
         }
         let verified = self.logs.iter().filter(|log| log.verified).count();
-        let (records, logs, gaps) = (self.records, self.logs.len(), self.gaps.len());
+        let records = self.records;
+        let logs = self.logs.len();
+        let gaps = self.gaps.len();
         // Online, each row is one node's copy of a log.
         let distinct = self.logs.iter().map(|log| &log.log).collect::<BTreeSet<_>>().len();
         let copies = if is_online { format!("copies of {distinct} ") } else { String::new() };

@@ -72,7 +72,9 @@ struct SearchView {
 pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) -> Result<(), Failure> {
     let lacks_kind = args.filter.resource.as_ref().is_some_and(|resource| !resource.contains('/'));
     let mut request = args.filter.resolve(client, context).await?;
-    let (mut view, mut gaps, mut unreachable) = (SearchView::default(), Vec::new(), Vec::new());
+    let mut view = SearchView::default();
+    let mut gaps = Vec::new();
+    let mut unreachable = Vec::new();
     let mut remaining = args.limit;
     // More pages may follow a short or empty page, because each call scans a limited number of records.
     loop {

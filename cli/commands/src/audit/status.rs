@@ -95,6 +95,7 @@ pub(super) async fn run(client: &Client, context: &Context) -> Result<(), Failur
 }
 
 pub(super) fn parse_gap(gap: &wire::Gap) -> Option<Gap> {
-    let (log, cause) = (LogName::parse(&gap.log)?, GapCause::parse(&gap.cause)?);
+    let log = LogName::parse(&gap.log)?;
+    let cause = GapCause::parse(&gap.cause)?;
     Some(Gap { log, start: gap.start_index, end: gap.end_index, cause })
 }

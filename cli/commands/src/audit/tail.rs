@@ -53,7 +53,8 @@ pub(super) async fn run(args: TailArgs, client: &Client, context: &Context) -> R
     let mut has_connected = false;
     loop {
         if !position.cursor.is_empty() {
-            (request.cursor, request.limit) = (position.cursor.clone(), 0);
+            request.cursor = position.cursor.clone();
+            request.limit = 0;
         }
         let result = match client.audit().tail(request.clone()).await {
             Ok(stream) => {
@@ -99,7 +100,8 @@ async fn print_stream(
         if let Some(record) = record {
             output::print_item(format, &RecordView::from(record))?;
         }
-        (position.cursor, position.is_saved) = (cursor, false);
+        position.cursor = cursor;
+        position.is_saved = false;
     }
 }
 

@@ -84,7 +84,9 @@ async fn verify_cluster(
     // Check every copy against the heads reported by all nodes, so that a single lying node is detected.
     let committed: Vec<Head> =
         nodes.iter().flat_map(|(_, heads)| heads.manifest.parts()).map(|part| part.head).collect();
-    let (mut logs, mut gaps, mut findings) = (Vec::new(), Vec::new(), Vec::new());
+    let mut logs = Vec::new();
+    let mut gaps = Vec::new();
+    let mut findings = Vec::new();
     // A node says itself that it keeps no copies, so check that enough others do.
     let holders = nodes.iter().filter(|(_, heads)| !heads.response.keeps_no_copies).count() + unreachable.len();
     if holders < AUDIT_HOLDERS_MIN.min(nodes.len() + unreachable.len()) {

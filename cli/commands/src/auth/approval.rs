@@ -225,7 +225,8 @@ async fn describe(args: &ApprovalIdArgs, context: &Context) -> Result<(), Failur
 async fn review(approval: Approval, client: &Client, context: &Context) -> Result<(ApprovalView, [u8; 32]), Failure> {
     let steps =
         parse_steps(&approval).filter(|steps| !steps.is_empty()).ok_or_else(|| undecodable_request(&approval))?;
-    let (hash, mut view) = (change_hash(&steps, approval.reset_index), to_view(approval)?);
+    let hash = change_hash(&steps, approval.reset_index);
+    let mut view = to_view(approval)?;
     if view.request.is_null() {
         view.changes = manifest::review(&Connection::new(client, context), &steps).await;
     }
@@ -254,7 +255,8 @@ async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
     let request = ApproveRequest { name, spki: signer.spki_der(), signature, ..Default::default() };
     let Approval { signatures, required_approvals, .. } = client.approvals().approve(request).await?;
     let view = ApprovalView { approval: Approval { signatures, required_approvals, ..details.approval }, ..details };
-    let (title, requester) = (view.title(), &view.approval.requester);
+    let title = view.title();
+    let requester = &view.approval.requester;
     let text = format!("approved {title}, requested by {requester}: {} approvals", view.progress());
     context.print_as(&view, &text)
 }
@@ -370,7 +372,9 @@ mod tests {
 
     #[test]
     fn fields_without_effect_are_marked() {
-        let (name, spiffe_id, path) = ("n".to_owned(), "s".to_owned(), "p".to_owned());
+        let name = "n".to_owned();
+        let spiffe_id = "s".to_owned();
+        let path = "p".to_owned();
         let entry = Some(Entry { name, spiffe_id, path, hint: "h".to_owned(), ..Default::default() });
         let create = CreateEntryRequest { entry: entry.clone(), ..Default::default() }.encode_to_vec();
         let shown = json!({"entry": {"name (ignored)": "n", "spiffeId (ignored)": "s", "path": "p", "hint": "h"}});
@@ -387,7 +391,8 @@ mod tests {
         let text = "// harmless\rpermit (principal, action, resource);\n\u{1b}[1A\u{202e}\"a\"".to_owned();
         let changes = Some(PolicyChanges { set: [("base".to_owned(), text)].into(), delete: vec!["old".to_owned()] });
         let request = ApplyPoliciesRequest { parent: "cluster".to_owned(), changes, ..Default::default() };
-        let (action, request) = ("PolicyService.ApplyPolicies".to_owned(), request.encode_to_vec());
+        let action = "PolicyService.ApplyPolicies".to_owned();
+        let request = request.encode_to_vec();
         let approval = Approval { steps: vec![Step { action, request }], ..Approval::default() };
         let shown = to_view(approval).expect("request decodes").text();
         let lines =
@@ -399,7 +404,8 @@ mod tests {
     #[test]
     fn only_the_signed_steps_decide_what_is_shown() {
         let step = Step { action: "KeyService.DestroyKey".to_owned(), request: Vec::new() };
-        let (action, change_sha256) = ("KeyService.RotateKey".to_owned(), vec![7; 32]);
+        let action = "KeyService.RotateKey".to_owned();
+        let change_sha256 = vec![7; 32];
         let claimed = Approval { action, change_sha256, step_count: 1, ..Approval::default() };
         let view = |steps: Vec<Step>| to_view(Approval { steps, ..claimed.clone() });
         let single = view(vec![step.clone()]).expect("decodes");

@@ -211,7 +211,9 @@ impl SettingsArgs {
         }
         let client_id = self.client_id.unwrap_or(provider.client_id);
         if client_id.is_empty() {
-            (provider.scopes, provider.login_ttl, provider.public_client_secret) = (Vec::new(), None, String::new());
+            provider.scopes = Vec::new();
+            provider.login_ttl = None;
+            provider.public_client_secret = String::new();
         }
         let list = |given: Vec<String>, current: Vec<String>| {
             if given.is_empty() { current } else { given.into_iter().filter(|item| !item.is_empty()).collect() }
@@ -248,7 +250,8 @@ impl SettingsArgs {
 /// Runs an `auth identity-provider` subcommand.
 pub(crate) async fn run(command: IdentityProviderCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let (providers, validate_only) = (client.identity_providers(), context.dry_run());
+    let providers = client.identity_providers();
+    let validate_only = context.dry_run();
     match command {
         IdentityProviderCommand::Create { target: NameArgs { name }, url, settings } => {
             if list(&client, "").await?.iter().any(|provider| provider.name == name) {
@@ -283,7 +286,8 @@ pub(crate) async fn run(command: IdentityProviderCommand, context: &Context) -> 
             context.print_message_as(&provider, &format!("deleted {}", provider.name))
         }
         IdentityProviderCommand::CreateScimToken { target, ttl } => {
-            let (provider, ttl) = (target.name, ttl.map(to_wire_duration));
+            let provider = target.name;
+            let ttl = ttl.map(to_wire_duration);
             let request =
                 CreateScimTokenRequest { identity_provider: provider, ttl, validate_only, request_id: String::new() };
             let created = providers.create_scim_token(request).await.hint_for(Reason::NotFound, LIST_HINT)?;
@@ -320,7 +324,8 @@ async fn describe(client: &Client, name: &str) -> Result<DescribeView, Failure> 
     let trust = client.trust_document();
     // Use the advertised addresses. Those in `--addr` may be reachable only from this machine.
     let addresses: Vec<String> = trust.statement().nodes.iter().map(|node| node.api_address.to_string()).collect();
-    let (host, id) = (addresses.first().cloned().unwrap_or_default(), short_name(name));
+    let host = addresses.first().cloned().unwrap_or_default();
+    let id = short_name(name);
     Ok(DescribeView {
         provider,
         audience: trust.statement().cluster_id.audience(),

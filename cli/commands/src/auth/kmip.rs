@@ -61,11 +61,13 @@ pub(crate) async fn run(KmipCommand::Enroll(args): KmipCommand, context: &Contex
     }
     let dir = std::path::absolute(&args.out).map_err(|error| Failure::from_file_error("use", &args.out, &error))?;
     let client = context.client().await?;
-    let (role, now) = (find_role(&client, &args.name, context).await?, cluster_time::fetch(&client).await?);
+    let role = find_role(&client, &args.name, context).await?;
+    let now = cluster_time::fetch(&client).await?;
     let (certificate, new_key) = if dir.join(CERTIFICATE_FILE).exists() {
         (read_certificate(&dir.join(CERTIFICATE_FILE), now)?, None)
     } else {
-        let (key, end) = (P256Signer::generate(), now.after(args.ttl.unwrap_or(TTL_DEFAULT)));
+        let key = P256Signer::generate();
+        let end = now.after(args.ttl.unwrap_or(TTL_DEFAULT));
         let certificate = ca::self_signed(&key, args.name.as_str(), now.before(Millis::from_hours(1)), end);
         (certificate.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?, Some(key))
     };
@@ -81,7 +83,8 @@ pub(crate) async fn run(KmipCommand::Enroll(args): KmipCommand, context: &Contex
         let repeat = "run the same command again after each approval; a new client needs up to three";
         failure.hint_for(Reason::AlreadyExists, renew).hint_for(Reason::ApprovalRequired, repeat)
     })?;
-    let (principal, expiry) = (role.spiffe_id, token.expire_time.as_ref());
+    let principal = role.spiffe_id;
+    let expiry = token.expire_time.as_ref();
     if context.dry_run() {
         let text = format!("would enroll {principal}, and write its files to {}", dir.display());
         return context.print_as(&json!({ "principal": principal, "directory": dir }), &text);
@@ -124,7 +127,9 @@ async fn enroll(
     certificate: Vec<u8>,
     context: &Context,
 ) -> Result<(LoginRole, CreateLoginSecretResponse), Failure> {
-    let (name, validate_only, is_new) = (format!("loginRoles/{}", args.name), context.dry_run(), role.is_none());
+    let name = format!("loginRoles/{}", args.name);
+    let validate_only = context.dry_run();
+    let is_new = role.is_none();
     let role = match role {
         Some(role) => role,
         None => {
@@ -133,7 +138,8 @@ async fn enroll(
         }
     };
     // A renewal must not widen a binding that an admin has narrowed, or remove its expiry.
-    let (principal, role_name) = (role.spiffe_id.clone(), Role::KmipClient.to_string());
+    let principal = role.spiffe_id.clone();
+    let role_name = Role::KmipClient.to_string();
     let filter = format!("principal=\"{principal}\" AND role=\"{role_name}\"");
     if fetch_all(ListBindingsRequest { filter, ..Default::default() }, &client.operators()).await?.is_empty() {
         let binding = Some(Binding { principal, role: role_name, scope: context.parent(), ..Default::default() });

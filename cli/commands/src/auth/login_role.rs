@@ -126,7 +126,8 @@ impl SettingsArgs {
             new.map_or(old, |items| items.into_iter().filter(|item| !item.is_empty()).collect())
         };
         // A period replaces the two lifetimes, and the reverse.
-        let (keeps_ttls, keeps_period) = (self.token_period.is_none(), self.token_ttl.or(self.token_max_ttl).is_none());
+        let keeps_ttls = self.token_period.is_none();
+        let keeps_period = self.token_ttl.or(self.token_max_ttl).is_none();
         LoginRole {
             name: self.role.name,
             auth_path: self.auth_path.map_or(old.auth_path, |path| path.trim_matches('/').to_owned()),
@@ -183,7 +184,8 @@ fn login_role_text(role: &LoginRole) -> String {
 
 /// Runs a `login-role` subcommand.
 pub(crate) async fn run(command: LoginRoleCommand, context: &Context) -> Result<(), Failure> {
-    let (roles, validate_only) = (context.client().await?.login_roles(), context.dry_run());
+    let roles = context.client().await?.login_roles();
+    let validate_only = context.dry_run();
     let list = async |filter: String| {
         let request = ListLoginRolesRequest { filter, ..Default::default() };
         fetch_all(request, &roles).await

@@ -54,7 +54,8 @@ const TOKEN_COLUMNS: Columns<AccessToken> = &[
 
 /// Runs a `token` subcommand.
 pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), Failure> {
-    let (tokens, validate_only) = (context.client().await?.tokens(), context.dry_run());
+    let tokens = context.client().await?.tokens();
+    let validate_only = context.dry_run();
     match command {
         TokenCommand::Create { ttl } => {
             let request =

@@ -64,7 +64,8 @@ pub(crate) enum BundleFormat {
 
 /// Runs a `bundle` subcommand.
 pub(crate) async fn run(command: BundleCommand, context: &Context) -> Result<(), Failure> {
-    let (client, validate_only) = (context.client().await?, context.dry_run());
+    let client = context.client().await?;
+    let validate_only = context.dry_run();
     let external = match command {
         BundleCommand::Show { format } => {
             return show(&client.bundles().get(GetBundleRequest {}).await?, format, context);

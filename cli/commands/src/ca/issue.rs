@@ -70,7 +70,8 @@ pub(crate) struct IssueArgs {
 
 /// Requests the certificate and writes the files.
 pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failure> {
-    let (pki, dir) = (context.client().await?.pki(), args.out.as_path());
+    let pki = context.client().await?.pki();
+    let dir = args.out.as_path();
     let profile = match &args.profile {
         Some(name) => profile_name(name, context)?,
         None => only_profile(&pki, context).await?,
@@ -106,7 +107,8 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
         key.iter().filter(|_| !context.dry_run()).for_each(|key| key.abandon(failure.exit()));
         failure
     })?;
-    let (names, expiry) = (printable(&issued.names.join(", ")), table_time(issued.expire_time.as_ref()));
+    let names = printable(&issued.names.join(", "));
+    let expiry = table_time(issued.expire_time.as_ref());
     if context.dry_run() {
         let view = IssuedView { certificate: issued, written_to: None };
         return context.print_as(&view, &format!("would issue for {names}, valid until {expiry}"));
@@ -174,7 +176,8 @@ impl<'a> LocalKey<'a> {
         key_type: Option<CertificateKeyType>,
         may_replace: bool,
     ) -> Result<Self, Failure> {
-        let (path, pending) = (dir.join(KEY_FILE), dir.join(PENDING_KEY_FILE));
+        let path = dir.join(KEY_FILE);
+        let pending = dir.join(PENDING_KEY_FILE);
         private_file::check_replaceable(&path)?;
         if !may_replace && path.exists() {
             let failure = Failure::new(Exit::Conflict, format!("`{}` already exists", path.display()));
@@ -240,7 +243,8 @@ fn replacement_note(dir: &Path, issued: &Certificate) -> Option<String> {
     let path = Some(dir.join("cert.pem")).filter(|path| path.is_file())?;
     let certificates = PkiFile::open(&path).ok()?.parse(crypto::pki_file::certificates).ok()?;
     let old = ca::pki::inspect(certificates.first()?).ok().filter(|old| old.not_after > now())?;
-    let (serial, expiry) = (old.serial?.to_hex(), old.not_after);
+    let serial = old.serial?.to_hex();
+    let expiry = old.not_after;
     let text = format!("note: the replaced certificate stays valid until {expiry}, unless it is revoked");
     // Only a certificate in the inventory has a name, and can be revoked by its serial number.
     let Some(namespace) = namespace_of(&issued.name) else { return Some(text) };

@@ -193,7 +193,8 @@ async fn create(args: CreateArgs, pki: &Pki, context: &Context) -> Result<(), Fa
     if imported_type.is_none() {
         return print_new_version("created", issuer, args.key.out.as_deref(), context);
     }
-    let (name, expiry) = (short_name(&issuer.name), table_date(issuer.expire_time.as_ref()));
+    let name = short_name(&issuer.name);
+    let expiry = table_date(issuer.expire_time.as_ref());
     let summary = format!("imported certificate issuer {name} with its key and its CRL: it is active until {expiry}");
     context.print_message_as(&issuer, &summary)
 }
@@ -220,7 +221,8 @@ fn print_new_version(
     out: Option<&Path>,
     context: &Context,
 ) -> Result<(), Failure> {
-    let (name, version) = (short_name(&issuer.name).to_owned(), issuer.versions.last().cloned().unwrap_or_default());
+    let name = short_name(&issuer.name).to_owned();
+    let version = issuer.versions.last().cloned().unwrap_or_default();
     let summary = format!("{verb} certificate issuer {name}: version {}", version.version);
     if version.state() != VersionState::Pending {
         let expiry = table_date(version.expire_time.as_ref());
@@ -261,7 +263,8 @@ async fn import(name: String, paths: &[PathBuf], pki: &Pki, context: &Context) -
 
 /// Warns after an import that did not complete a renewal, which usually means that the old certificate was passed.
 fn still_pending_warning(issuer: &CertificateIssuer) -> Option<String> {
-    let (name, pending) = (short_name(&issuer.name), find_version(issuer, VersionState::Pending)?.version);
+    let name = short_name(&issuer.name);
+    let pending = find_version(issuer, VersionState::Pending)?.version;
     Some(format!(
         "warning: version {pending} is still pending, because this chain is for the current key: have the output of \
          `chancery ca issuer csr {name}` signed"

@@ -73,7 +73,8 @@ impl ImportArgs {
             None => key_wrap::wrap_to(&public.der, key.expose())
                 .map_err(|error| Failure::new(Exit::Failed, format!("cannot wrap the key: {error}")))?,
         };
-        let (wrapping_version, format) = (public.version, KeyFormat::Pkcs8.into());
+        let wrapping_version = public.version;
+        let format = KeyFormat::Pkcs8.into();
         let private_key = Some(WrappedKey { wrapping_key, wrapping_version, format, wrapped_key });
         Ok(Some((key_type, (ImportedCa { private_key, files, crl: Vec::new(), packed_crl }, pending))))
     }

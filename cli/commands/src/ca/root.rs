@@ -45,7 +45,8 @@ struct RootView {
 
 /// Runs a subcommand, or prints the CA file if there is none.
 pub(crate) async fn run(command: Option<RootCommand>, api: &Authorities, context: &Context) -> Result<(), Failure> {
-    let (validate_only, request_id) = (context.dry_run(), String::new());
+    let validate_only = context.dry_run();
+    let request_id = String::new();
     let tls = match &command {
         None | Some(RootCommand::Describe) => api.get_api_tls(GetApiTlsRequest {}).await?,
         Some(RootCommand::Prepare) => api.prepare_api_root(PrepareApiRootRequest { request_id, validate_only }).await?,

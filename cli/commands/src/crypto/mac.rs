@@ -85,7 +85,8 @@ async fn generate(args: &GenerateArgs, context: &Context) -> Result<(), Failure>
         private_file::check_writable(path)?;
     }
     let message = read_message(args.input.as_ref()).await?;
-    let (version, hash_function) = (args.version.unwrap_or(0), args.hash.to_wire().into());
+    let version = args.version.unwrap_or(0);
+    let hash_function = args.hash.to_wire().into();
     let request = GenerateMacRequest { name, version, message, hash_function, ..Default::default() };
     let response = context.client().await?.crypto().generate_mac(request).await?;
     // Report the resolved key name, not an alias: the version number belongs to that key.
@@ -95,7 +96,8 @@ async fn generate(args: &GenerateArgs, context: &Context) -> Result<(), Failure>
 }
 
 async fn verify(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
-    let (key, hash_function) = (context.key_or_alias_name(&args.key)?, args.hash.to_wire().into());
+    let key = context.key_or_alias_name(&args.key)?;
+    let hash_function = args.hash.to_wire().into();
     let Tag { version, bytes: mac, .. } =
         Tag::read(args.mac.file.as_deref(), args.mac.base64.as_deref(), "--mac-base64", args.version)?;
     let message = read_message(args.input.as_ref()).await?;

@@ -27,7 +27,8 @@ pub(crate) struct DecryptResponseArgs {
 
 /// Decrypts a `ciphertext_for_recipient` without calling the cluster.
 pub(crate) async fn run(args: DecryptResponseArgs, context: &Context) -> Result<(), Failure> {
-    let (key, files) = (load_key(&args.recipient_key)?, args.files);
+    let key = load_key(&args.recipient_key)?;
+    let files = args.files;
     let plaintext = key.decrypt(&read_bytes_or_base64(&files, RESPONSE_BYTES_MAX).await?).map_err(|refusal| {
         undecryptable(refusal).hint("check that the input is a `ciphertext_for_recipient` for this key")
     })?;

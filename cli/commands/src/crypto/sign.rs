@@ -159,7 +159,8 @@ pub(crate) async fn run(args: SignArgs, context: &Context) -> Result<(), Failure
     if let Some(path) = &args.output {
         private_file::check_writable(path)?;
     }
-    let (client, version) = (context.client().await?, args.version.unwrap_or(0));
+    let client = context.client().await?;
+    let version = args.version.unwrap_or(0);
     let request = SignRequest {
         name: key_name,
         version,
@@ -174,7 +175,8 @@ pub(crate) async fn run(args: SignArgs, context: &Context) -> Result<(), Failure
         SigningInput::Message(message) => signing::sign_with(&client, request, message).await,
     };
     let response = response.map_err(|error| signing_failure(error, &args.key, &args.payload))?;
-    let (version, algorithm) = (response.version, algorithm_name(response.algorithm()));
+    let version = response.version;
+    let algorithm = algorithm_name(response.algorithm());
     // Report the resolved key name, not an alias: the version number belongs to that key.
     let view = json!({ "key": response.key, "version": version, "algorithm": algorithm });
     let summary = format!("signed by {} v{version}, {algorithm}", short_name(&response.key));
@@ -187,7 +189,8 @@ pub(crate) async fn run_verify(args: VerifyArgs, context: &Context) -> Result<()
     let SignatureArgs { file, base64 } = &args.signature;
     let Tag { version, bytes, is_vault_text } =
         Tag::read(file.as_deref(), base64.as_deref(), "--signature-base64", args.version)?;
-    let (client, mut options) = (context.client().await?, args.options.to_wire()?);
+    let client = context.client().await?;
+    let mut options = args.options.to_wire()?;
     if is_vault_text && options.hash_function() == HashFunction::Unspecified {
         // Vault's default is SHA-256 for every curve. A caller that cannot read the key has to pass `--hash`.
         let algorithm = client.keys().get(GetKeyRequest { name: key.clone() }).await.map(|key| key.algorithm());

@@ -82,7 +82,8 @@ impl Show for ImportReport {
             lines.extend(view.details().iter().map(|line| format!("  {line}")));
             lines.extend(warnings.iter().map(|warning| format!("  warning: {warning}")));
         }
-        let (changed, unchanged) = (self.count("create") + self.count("update"), self.count("unchanged"));
+        let changed = self.count("create") + self.count("update");
+        let unchanged = self.count("unchanged");
         lines.push(format!("{changed} changed, {unchanged} unchanged, {} skipped", self.count("skip")));
         lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n")
     }

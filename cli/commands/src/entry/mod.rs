@@ -209,7 +209,8 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         None => EntryName::parse(short_name(&path))
             .map_err(|error| Failure::new(Exit::Invalid, error.to_string()).hint("--name NAME"))?,
     };
-    let (parent_agent, client) = (Context::parent_agent_name(&args.parent)?, context.client().await?);
+    let parent_agent = Context::parent_agent_name(&args.parent)?;
+    let client = context.client().await?;
     let entry = Entry {
         path,
         parent_agent,
@@ -247,7 +248,8 @@ async fn watch(context: &Context) -> Result<(), Failure> {
     let mut known: BTreeMap<String, Entry> = BTreeMap::new();
     loop {
         let mut changes = entries.watch(WatchEntriesRequest { parent: context.parent() }).await?;
-        let (mut snapshot, mut is_first) = (BTreeMap::new(), true);
+        let mut snapshot = BTreeMap::new();
+        let mut is_first = true;
         while let Some(message) = next_message(&mut changes).await? {
             let WatchEntriesResponse { entries, removed_entries: removed, has_more: more } = message;
             if is_first {
@@ -318,7 +320,8 @@ async fn describe(entry: &str, context: &Context) -> Result<(), Failure> {
 }
 
 async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
-    let (name, client) = (context.entry_name(&args.entry)?, context.client().await?);
+    let name = context.entry_name(&args.entry)?;
+    let client = context.client().await?;
     let entries = client.entries();
     // The fetched entry includes its etag, so the update fails if the entry changes concurrently.
     let mut entry = entries.get(GetEntryRequest { name }).await?;
@@ -377,7 +380,8 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn delete(entry: &str, context: &Context) -> Result<(), Failure> {
-    let (name, entries) = (context.entry_name(entry)?, context.client().await?.entries());
+    let name = context.entry_name(entry)?;
+    let entries = context.client().await?.entries();
     let current = entries.get(GetEntryRequest { name: name.clone() }).await?;
     let request =
         DeleteEntryRequest { name, etag: current.etag.clone(), validate_only: context.dry_run(), ..Default::default() };

@@ -124,7 +124,8 @@ async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
 }
 
 async fn delete(name: &str, context: &Context) -> Result<(), Failure> {
-    let (name, keys) = (context.alias_name(name)?, context.client().await?.keys());
+    let name = context.alias_name(name)?;
+    let keys = context.client().await?.keys();
     let current = keys.get_alias(GetAliasRequest { name: name.clone() }).await?;
     // The etag makes the delete fail if the alias has changed since it was read.
     let request =

@@ -28,7 +28,8 @@ pub(crate) struct IdentifyArgs {
 /// Prints the ciphertext's key and version, and whether they can still decrypt it.
 pub(super) async fn run(args: IdentifyArgs, context: &Context) -> Result<(), Failure> {
     let ciphertext_header = Ciphertext::open(&IoArgs { input: args.input, output: None }).await?.header()?;
-    let (client, key_id) = (context.client().await?, ciphertext_header.key_id.to_hex());
+    let client = context.client().await?;
+    let key_id = ciphertext_header.key_id.to_hex();
     let key = find_key(&client, context.parent(), &key_id).await?.ok_or_else(|| {
         let message =
             format!("the ciphertext's key (ID {key_id}) does not exist, or you do not have permission to see it");
@@ -102,7 +103,8 @@ mod tests {
 
     #[test]
     fn reports_why_version_cannot_decrypt() {
-        let (active, key) = (Namespace::default(), Key { enabled: true, min_version: 2, ..Key::default() });
+        let active = Namespace::default();
+        let key = Key { enabled: true, min_version: 2, ..Key::default() };
         let version = |version, state: VersionState| KeyVersion { version, state: state.into(), ..Default::default() };
         let enabled = version(2, VersionState::Enabled);
         assert_eq!(decryption_blocker(&active, &key, Some(&enabled)), None);

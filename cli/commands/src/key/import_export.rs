@@ -117,7 +117,8 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
     let wrapping = keys.get_public_key(request).await;
     let wrapping = wrapping.map_err(|error| failure_with_versions_hint(error, &args.wrapping_key))?;
     check_wrapping_key(&wrapping, &args.wrapping_key)?;
-    let (name, validate_only) = (context.key_name(args.key.name.as_str())?, context.dry_run());
+    let name = context.key_name(args.key.name.as_str())?;
+    let validate_only = context.dry_run();
     let pending = PendingFile::for_import(context, &name, &wrapping.der, &key_material)?;
     let wrapped = match pending.load()? {
         Some(saved) => saved,
@@ -154,10 +155,12 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
     if let Some(warning) = super::views::rotation_warning(&response) {
         cli_common::output::note(warning);
     }
-    let (mut version, mut check_value) = (response.primary_version, response.check_value.clone());
+    let mut version = response.primary_version;
+    let mut check_value = response.check_value.clone();
     if args.pre_active && !validate_only {
         let newest = newest_version(&keys, name.clone()).await?;
-        (version, check_value) = (newest.version, newest.check_value);
+        version = newest.version;
+        check_value = newest.check_value;
     }
     if let Some(previous) = previous.filter(|key| key.primary_version != version && key.check_value == check_value) {
         let old = previous.primary_version;
@@ -192,7 +195,8 @@ pub(super) async fn export(args: ExportArgs, context: &Context) -> Result<(), Fa
     let response = context.client().await?.keys().export_version(request).await;
     let response = response.map_err(|error| failure_with_versions_hint(error, &args.key))?;
     let format = response.format().as_str_name().trim_start_matches("KEY_FORMAT_");
-    let (version, check_value) = (response.version, &response.check_value);
+    let version = response.version;
+    let check_value = &response.check_value;
     let view = json!({
         "key": name,
         "version": version,
@@ -205,7 +209,8 @@ pub(super) async fn export(args: ExportArgs, context: &Context) -> Result<(), Fa
         return context.print_as(&with_fields(view, json!({ "wrapped_key": encoded })), &encoded);
     };
     private_file::write(path, &response.wrapped_key)?;
-    let (short, format) = (short_name(&name), format.to_ascii_lowercase());
+    let short = short_name(&name);
+    let format = format.to_ascii_lowercase();
     let summary = format!("{short} v{version} wrapped for the recipient, {format}, check value {check_value}");
     context.print_as(&view, &summary)
 }

@@ -326,7 +326,8 @@ pub(crate) async fn run(command: KeyCommand, context: &Context) -> Result<(), Fa
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
-    let (name, declines_rotation) = (args.name.clone(), args.usage.declines_rotation_by_uses());
+    let name = args.name.clone();
+    let declines_rotation = args.usage.declines_rotation_by_uses();
     let request = CreateKeyRequest { validate_only: context.dry_run(), ..args.into_request(context) };
     let mut client = context.client().await?;
     if is_rsa(request.algorithm()) {
@@ -406,7 +407,8 @@ async fn describe(key: &str, context: &Context) -> Result<(), Failure> {
 }
 
 async fn versions(key: &str, context: &Context) -> Result<(), Failure> {
-    let (parent, keys) = (context.key_name(key)?, context.client().await?.keys());
+    let parent = context.key_name(key)?;
+    let keys = context.client().await?.keys();
     let request = ListKeyVersionsRequest { parent: parent.clone(), ..Default::default() };
     let key = keys.get(GetKeyRequest { name: parent.clone() }).await?;
     let versions = fetch_all(request, &keys).await?.into_iter().map(|version| VersionView::new(version, &key));
@@ -415,7 +417,8 @@ async fn versions(key: &str, context: &Context) -> Result<(), Failure> {
 
 async fn rotate(args: RotateArgs, context: &Context) -> Result<(), Failure> {
     let RotateArgs { target, pre_active } = args;
-    let (client, name) = (context.client().await?, context.key_name(&target.key)?);
+    let client = context.client().await?;
+    let name = context.key_name(&target.key)?;
     // RSA key generation needs a longer timeout. If the caller cannot read the key's algorithm, use the default
     // timeout.
     let is_slow =
@@ -430,7 +433,8 @@ async fn rotate(args: RotateArgs, context: &Context) -> Result<(), Failure> {
              stored value until it is rewrapped",
         );
     }
-    let (primary, short) = (key.primary_version, short_name(&key.name));
+    let primary = key.primary_version;
+    let short = short_name(&key.name);
     let summary = if pre_active && context.dry_run() {
         format!("{short} would get a pre-active version; v{primary} remains primary")
     } else if pre_active {
@@ -456,7 +460,8 @@ async fn newest_version(keys: &Keys, parent: String) -> Result<KeyVersion, Failu
 
 async fn activate(args: KeyVersionArgs, context: &Context) -> Result<(), Failure> {
     let KeyVersionArgs { key, version } = args;
-    let (name, keys) = (context.key_name(&key)?, context.client().await?.keys());
+    let name = context.key_name(&key)?;
+    let keys = context.client().await?.keys();
     let request = ActivateKeyVersionRequest { name, version, validate_only: context.dry_run(), ..Default::default() };
     let key = keys.activate(request).await.map_err(|error| failure_with_versions_hint(error, &key))?;
     context.print_message_as(
@@ -466,8 +471,10 @@ async fn activate(args: KeyVersionArgs, context: &Context) -> Result<(), Failure
 }
 
 async fn restore(args: KeyOrVersionArgs, context: &Context) -> Result<(), Failure> {
-    let (name, keys) = (context.key_name(&args.key)?, context.client().await?.keys());
-    let (version, version_suffix) = (args.version.unwrap_or(0), format_version_suffix(args.version));
+    let name = context.key_name(&args.key)?;
+    let keys = context.client().await?.keys();
+    let version = args.version.unwrap_or(0);
+    let version_suffix = format_version_suffix(args.version);
     let request = RestoreKeyRequest { name, version, validate_only: context.dry_run(), ..Default::default() };
     let key = keys.restore(request).await.map_err(|error| failure_with_versions_hint(error, &args.key))?;
     let enable = format!("chancery key enable {}{}", args.to_arguments(), context.namespace_flag());
@@ -493,7 +500,8 @@ enum Toggle {
 }
 
 async fn set_enabled(args: KeyOrVersionArgs, context: &Context, toggle: Toggle) -> Result<(), Failure> {
-    let (name, version) = (context.key_name(&args.key)?, args.version.unwrap_or(0));
+    let name = context.key_name(&args.key)?;
+    let version = args.version.unwrap_or(0);
     let keys = context.client().await?.keys();
     let (response, action) = match toggle {
         Toggle::Enable => {
@@ -526,7 +534,8 @@ async fn set_enabled(args: KeyOrVersionArgs, context: &Context, toggle: Toggle) 
 async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
     let DestroyArgs { target, erase_now, force } = args;
     let validate_only = context.dry_run();
-    let (name, keys) = (context.key_name(&target.key)?, context.client().await?.keys());
+    let name = context.key_name(&target.key)?;
+    let keys = context.client().await?.keys();
     let version = target.version.unwrap_or(0);
     let request = DestroyKeyRequest { name, version, erase_now, force, validate_only, ..Default::default() };
     let key = keys.destroy(request).await.map_err(|error| {
@@ -565,7 +574,8 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
-    let (name, keys) = (context.key_name(&args.key)?, context.client().await?.keys());
+    let name = context.key_name(&args.key)?;
+    let keys = context.client().await?.keys();
     // Send the etag, so that a concurrent change makes the update fail instead of being overwritten.
     let current = keys.get(GetKeyRequest { name: name.clone() }).await?;
     let changes = args.changes;

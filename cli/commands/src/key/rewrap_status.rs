@@ -107,7 +107,8 @@ impl VersionUsageView {
         let activity = version.activity.unwrap_or_default();
         let time = |time: Option<&prost_types::Timestamp>| time.map(from_wire_time);
         let last_use = time(activity.last_protect_time.as_ref()).max(time(activity.last_process_time.as_ref()));
-        let (start, end) = (activity.idle_start_time.as_ref(), activity.idle_end_time.as_ref());
+        let start = activity.idle_start_time.as_ref();
+        let end = activity.idle_end_time.as_ref();
         let idle = time(start).zip(time(end)).map_or(Millis::ZERO, |(start, end)| end.since(start));
         let primary = version.version == key.primary_version;
         Self {
@@ -189,11 +190,11 @@ mod tests {
     #[test]
     fn recommends_next_step_for_old_versions() {
         use VersionState as S;
-        let (used, refused) = (
-            VersionActivity { process_count: 1, ..VersionActivity::default() },
-            VersionActivity { refused_count: 1, ..VersionActivity::default() },
-        );
-        let (day, week, unused) = (Millis::from_days(1), Millis::from_days(7), VersionActivity::default());
+        let used = VersionActivity { process_count: 1, ..VersionActivity::default() };
+        let refused = VersionActivity { refused_count: 1, ..VersionActivity::default() };
+        let day = Millis::from_days(1);
+        let week = Millis::from_days(7);
+        let unused = VersionActivity::default();
         for (state, activity, idle, expected) in [
             (S::Enabled, &used, day, "rewrap its ciphertexts, then wait"),
             (S::Enabled, &used, week, "disable it"),

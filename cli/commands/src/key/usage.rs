@@ -83,7 +83,8 @@ pub(super) async fn run(args: UsageArgs, context: &Context) -> Result<(), Failur
         ..Default::default()
     };
 
-    let (mut rows, mut warnings) = (BTreeMap::new(), Vec::new());
+    let mut rows = BTreeMap::new();
+    let mut warnings = Vec::new();
     let request = SearchRequest { resource: key.clone(), ..search.clone() };
     read_all(&client, request, &args.limit, &mut warnings, |record| {
         if is_use(record) {
@@ -106,7 +107,8 @@ pub(super) async fn run(args: UsageArgs, context: &Context) -> Result<(), Failur
         client.keys().get(GetKeyRequest { name: key.clone() }).await?;
     }
 
-    let (rows, warnings) = (Vec::from_iter(rows.into_values()), BTreeSet::from_iter(warnings));
+    let rows = Vec::from_iter(rows.into_values());
+    let warnings = BTreeSet::from_iter(warnings);
     for warning in &warnings {
         note(&format!("warning: {}", printable(warning)));
     }
@@ -138,6 +140,7 @@ fn count(rows: &mut BTreeMap<(String, String), UsageView>, record: &Record) {
         _ => row.failed_count += 1,
     }
     if row.last_use.as_ref().map(from_wire_time) < record.time.as_ref().map(from_wire_time) {
-        (row.last_use, row.last_use_time) = (record.time, rfc3339(record.time.as_ref()));
+        row.last_use = record.time;
+        row.last_use_time = rfc3339(record.time.as_ref());
     }
 }

@@ -82,7 +82,8 @@ pub(super) fn key_text(key: &kms::Key) -> String {
 
 /// Returns those of the settings for the Vault-compatible API that the key has.
 fn vault_fields(key: &kms::Key) -> impl Iterator<Item = (&'static str, String)> {
-    let (derivation, minimum) = (key.derivation(), key.min_encryption_version);
+    let derivation = key.derivation();
+    let minimum = key.min_encryption_version;
     let fields = [
         (!key.vault_name.is_empty()).then(|| ("vault name", key.vault_name.clone())),
         (derivation != kms::Derivation::Unspecified)

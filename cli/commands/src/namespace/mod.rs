@@ -511,7 +511,8 @@ mod tests {
     #[test]
     fn editing_selectors_leaves_suffixes_unchanged() {
         let strings = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        let (selectors, removed_selectors) = (strings(&["unix:uid:8"]), strings(&["unix:uid:7"]));
+        let selectors = strings(&["unix:uid:8"]);
+        let removed_selectors = strings(&["unix:uid:7"]);
         let (paths, namespace) =
             build_update(NamespaceChangeArgs { selectors, removed_selectors, ..NamespaceChangeArgs::default() });
         assert_eq!((paths, namespace.dns_suffixes), (strings(&["selectors"]), Vec::new()));
@@ -521,7 +522,8 @@ mod tests {
     #[test]
     fn denies_and_allows_profiles_incrementally() {
         let strings = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        let (denied_profiles, allowed_profiles) = (strings(&["x509-svid"]), strings(&["jwt-svid"]));
+        let denied_profiles = strings(&["x509-svid"]);
+        let allowed_profiles = strings(&["jwt-svid"]);
         let (paths, namespace) =
             build_update(NamespaceChangeArgs { denied_profiles, allowed_profiles, ..NamespaceChangeArgs::default() });
         assert_eq!((paths, namespace.denied_profiles), (strings(&["denied_profiles"]), strings(&["x509-svid"])));

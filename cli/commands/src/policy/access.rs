@@ -51,7 +51,8 @@ const WHAT_COLUMNS: Columns<Access> = &[
 ];
 
 pub(super) async fn who_can(args: WhoCanArgs, context: &Context) -> Result<(), Failure> {
-    let (key, action) = (context.key_or_alias_name(&args.key)?, args.action.unwrap_or_default());
+    let key = context.key_or_alias_name(&args.key)?;
+    let action = args.action.unwrap_or_default();
     list(ListAccessRequest { key, action, ..Default::default() }, WHO_COLUMNS, context).await
 }
 
@@ -66,7 +67,9 @@ pub(super) async fn what_can(args: WhatCanArgs, context: &Context) -> Result<(),
 }
 
 async fn list(mut request: ListAccessRequest, columns: Columns<Access>, context: &Context) -> Result<(), Failure> {
-    let (evaluations, mut accesses, mut notes) = (context.client().await?.evaluations(), Vec::new(), Vec::new());
+    let evaluations = context.client().await?.evaluations();
+    let mut accesses = Vec::new();
+    let mut notes = Vec::new();
     loop {
         let page = evaluations.list_access(ListAccessRequest { page_size: PAGE_SIZE, ..request.clone() }).await?;
         accesses.extend(page.accesses);

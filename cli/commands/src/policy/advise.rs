@@ -81,7 +81,8 @@ struct PolicyAdvice {
 }
 
 pub(super) async fn run(args: AdviseArgs, context: &Context) -> Result<(), Failure> {
-    let (parent, client) = (args.parent.scope(context), context.client().await?);
+    let parent = args.parent.scope(context);
+    let client = context.client().await?;
     let policies = stored::fetch(&client, &parent).await?.policies;
     let grants = list_grants(&client, &parent).await?;
     let mut history = History::read(&client, &parent, &args.since, &args.limit).await?;
@@ -111,7 +112,8 @@ async fn list_grants(client: &Client, parent: &Scope) -> Result<Vec<Grant>, Fail
     let operators = client.operators();
     let request = ListBindingsRequest { parent: parent.to_string(), ..Default::default() };
     let grants = fetch_all(request, &operators).await?.into_iter().filter_map(|wire| {
-        let (principal, role) = (Principal::parse(&wire.principal)?, Role::parse(&wire.role)?);
+        let principal = Principal::parse(&wire.principal)?;
+        let role = Role::parse(&wire.role)?;
         Some(Grant {
             binding: Binding { principal, role, scope: Scope::parse(&wire.scope)? },
             expires: wire.expire_time.as_ref().map(from_wire_time),
@@ -175,7 +177,8 @@ impl Evidence<'_> {
     /// Returns how to remove or tighten a binding, given the allowed requests of its holder.
     fn advise_on(&self, grant: &Grant, requests: &[&Replayed<'_>]) -> Option<BindingAdvice> {
         let Binding { principal, role, scope } = &grant.binding;
-        let (permitted, is_named) = (policy::roles::actions(*role), self.named_roles.contains(role));
+        let permitted = policy::roles::actions(*role);
+        let is_named = self.named_roles.contains(role);
         let uses: Vec<(Action, Resource)> = requests
             .iter()
             .filter(|item| (is_named || permitted.contains(&item.call.action)) && covers(&grant.binding, item))
@@ -252,7 +255,8 @@ impl Show for Advice {
 /// Returns whether a request of the binding's holder was in its scope. A resource that no longer exists may have had
 /// any labels.
 fn covers(binding: &Binding, Replayed { call, evaluation, .. }: &Replayed<'_>) -> bool {
-    let (principal, scope) = (binding.principal.to_string(), binding.scope.to_string());
+    let principal = binding.principal.to_string();
+    let scope = binding.scope.to_string();
     let may_have_matched =
         matches!(&binding.scope, Scope::Labels(ns, _) if namespace_of(&call.resource).as_ref() == Some(ns));
     (evaluation.resource_missing && may_have_matched)
@@ -337,7 +341,8 @@ mod tests {
 
     fn grant(text: &str) -> Grant {
         let words: Vec<&str> = text.split(' ').collect();
-        let (principal, role) = (Principal::parse(words[0]).expect("principal"), Role::parse(words[1]).expect("role"));
+        let principal = Principal::parse(words[0]).expect("principal");
+        let role = Role::parse(words[1]).expect("role");
         let binding = Binding { principal, role, scope: Scope::parse(words[2]).expect("scope") };
         Grant { binding, expires: words.get(3).map(|ttl| NOW.after(ttl.parse().expect("duration"))) }
     }

@@ -134,7 +134,9 @@ impl Diff {
         let mut counts: Vec<_> = counts.into_iter().collect();
         counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         for ((allowed, principal, action, resource, http, reason), count) in counts {
-            let (principal, action, resource) = (principal.clone(), action.name(), resource.clone());
+            let principal = principal.clone();
+            let action = action.name();
+            let resource = resource.clone();
             let list = match allowed {
                 Some(false) => &mut diff.newly_denied,
                 Some(true) => &mut diff.newly_allowed,

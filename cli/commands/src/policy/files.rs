@@ -146,7 +146,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("directory");
         let read = |paths: &[PathBuf]| Files::read_valid(paths, &Scope::Cluster);
         let error = |paths: &[PathBuf]| read(paths).expect_err("should fail").message().to_owned();
-        let (all, good) = ([dir.path().to_owned()], dir.path().join("good.cedar"));
+        let all = [dir.path().to_owned()];
+        let good = dir.path().join("good.cedar");
         assert_eq!(error(&all), "found no .cedar file");
 
         std::fs::write(&good, "forbid (principal, action == Action::\"Sign\", resource);").expect("writes");

@@ -130,8 +130,8 @@ impl History {
 }
 
 fn granted_binding(record: &Record) -> Option<Binding> {
-    let (principal, role) =
-        (Principal::parse(record.detail.get("grantee")?)?, Role::parse(record.detail.get("role")?)?);
+    let principal = Principal::parse(record.detail.get("grantee")?)?;
+    let role = Role::parse(record.detail.get("role")?)?;
     Some(Binding { principal, role, scope: Scope::parse(&record.resource)? })
 }
 
@@ -304,7 +304,8 @@ mod tests {
 
     /// Summarizes the requests that two copies of `record` give in the namespace `pay`.
     fn requests(record: &Record) -> String {
-        let (mut history, parent) = (History::default(), Scope::parse("namespaces/pay").expect("scope"));
+        let mut history = History::default();
+        let parent = Scope::parse("namespaces/pay").expect("scope");
         history.add(record, &parent);
         history.add(record, &parent);
         let summarize = |(call, times): (&Call, &Occurrences)| {

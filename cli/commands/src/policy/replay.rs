@@ -34,7 +34,9 @@ pub(super) async fn replay<'a>(
         request(call, time, login)
     });
     let evaluations = evaluate(client, &template, newest.collect()).await?;
-    let (mut replayed, mut timed, mut timed_requests) = (Vec::new(), Vec::new(), Vec::new());
+    let mut replayed = Vec::new();
+    let mut timed = Vec::new();
+    let mut timed_requests = Vec::new();
     for ((call, times), evaluation) in history.calls.iter().zip(evaluations) {
         if evaluation.context_read.iter().any(|name| name == "now" || name == "login_age") {
             for ((_, login), (time, count)) in times {
@@ -74,7 +76,8 @@ async fn evaluate(
     template: &EvaluatePoliciesRequest,
     requests: Vec<HypotheticalRequest>,
 ) -> Result<Vec<Evaluation>, Failure> {
-    let (mut evaluations, expected) = (Vec::new(), requests.len());
+    let mut evaluations = Vec::new();
+    let expected = requests.len();
     for requests in batches(requests, REQUEST_BYTES_MAX.saturating_sub(template.encoded_len())) {
         let call = EvaluatePoliciesRequest { requests, ..template.clone() };
         evaluations.extend(client.evaluations().evaluate(call).await?.evaluations);

@@ -64,7 +64,8 @@ type Answer = Result<(u64, Vec<AgentPolicyStatus>), String>;
 
 /// Runs `policy status`.
 pub(super) async fn run(args: StatusArgs, context: &Context) -> Result<(), Failure> {
-    let (client, started) = (context.client().await?, Instant::now());
+    let client = context.client().await?;
+    let started = Instant::now();
     loop {
         let view = StatusView::combine(ask_all_nodes(&client, context).await?);
         let Some(wait) = args.wait.filter(|_| !view.up_to_date) else { return context.print(&view) };
@@ -95,7 +96,9 @@ async fn ask_all_nodes(client: &Client, context: &Context) -> Result<Vec<(String
 
 async fn ask(client: &Client) -> Result<(u64, Vec<AgentPolicyStatus>), Error> {
     let mesh = client.mesh();
-    let (mut agents, mut page_token, mut revision) = (Vec::new(), String::new(), None);
+    let mut agents = Vec::new();
+    let mut page_token = String::new();
+    let mut revision = None;
     loop {
         let page = mesh.policy_status(GetPolicyStatusRequest { page_size: PAGE_SIZE, page_token }).await?;
         // All pages are at least as new as the first.
@@ -112,7 +115,8 @@ impl StatusView {
     fn combine(answers: Vec<(String, Answer)>) -> Self {
         let revisions = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).map(|(revision, _)| *revision);
         let current = revisions.max().unwrap_or_default();
-        let (mut nodes, mut agents) = (Vec::new(), BTreeMap::<String, AgentView>::new());
+        let mut nodes = Vec::new();
+        let mut agents = BTreeMap::<String, AgentView>::new();
         for (name, answer) in answers {
             let (revision, statuses, error) = match answer {
                 Ok((revision, statuses)) => (Some(revision), statuses, None),
@@ -165,7 +169,8 @@ mod tests {
     use super::*;
 
     fn answer(revision: u64, connected: bool, reported: Option<u64>) -> Answer {
-        let (name, up_to_date) = ("agents/edge".to_owned(), reported == Some(revision));
+        let name = "agents/edge".to_owned();
+        let up_to_date = reported == Some(revision);
         let agent = AgentPolicyStatus { name, connected, revision: reported, expected_revision: revision, up_to_date };
         Ok((revision, vec![agent]))
     }

@@ -182,7 +182,8 @@ impl Suite {
                 if algorithm_name(parse_algorithm(given)).to_lowercase().replace('_', "-") != given {
                     return Err(format!("`{given}` is not an algorithm: see `chancery key create --help`"));
                 }
-                (*labels, *algorithm) = (given_labels, given.to_owned());
+                *labels = given_labels;
+                *algorithm = given.to_owned();
             }
             (Resource::Entry { labels, .. }, None) => *labels = given_labels,
             (_, None) if given_labels.is_empty() => {}
@@ -241,7 +242,8 @@ mod tests {
     #[test]
     fn example_policies_pass_their_tests() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/policies");
-        let (cluster, own) = ([dir.join("cluster")], [dir.join("pay")]);
+        let cluster = [dir.join("cluster")];
+        let own = [dir.join("pay")];
         for checks in [
             check_all(&cluster, &[], &Scope::Cluster, &pay()),
             check_all(&own, &cluster, &Scope::Namespace(pay()), &pay()),

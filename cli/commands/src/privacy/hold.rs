@@ -114,7 +114,8 @@ mod tests {
     #[test]
     fn name_and_reason_must_not_contain_the_subject_id() {
         let is_accepted = |name: &str, reason: &str| {
-            let (name, subject) = (HoldName::parse(name).expect("valid name"), Some("Ann@example.org".to_owned()));
+            let name = HoldName::parse(name).expect("valid name");
+            let subject = Some("Ann@example.org".to_owned());
             CreateArgs { name, subject, reason: reason.to_owned() }.check_omits_subject_id().is_ok()
         };
         assert!(is_accepted("case-17", "court order"));

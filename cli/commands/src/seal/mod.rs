@@ -163,7 +163,9 @@ pub(crate) async fn run(command: SealCommand, context: &Context) -> Result<(), F
 }
 
 async fn unseal(args: UnsealArgs, context: &Context) -> Result<(), Failure> {
-    let (mut rows, mut passphrase, mut share) = (Vec::new(), None, None);
+    let mut rows = Vec::new();
+    let mut passphrase = None;
+    let mut share = None;
     let hint = "run `chancery seal unseal --socket DATA_DIR/admin.sock` on the node's machine: these credentials cannot verify a sealed node";
     for node in &mut connect_nodes(&args.target, context).await.hint_for(Reason::Sealed, hint)? {
         let status = match node.status().await {

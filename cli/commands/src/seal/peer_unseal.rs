@@ -56,7 +56,8 @@ pub(crate) async fn approve(args: ApproveArgs, context: &Context) -> Result<(), 
     let request = ApproveUnsealRequest { node: args.node.0, validate_only: context.dry_run(), ..Default::default() };
     let approved = context.client().await?.seal().approve_unseal(request).await;
     let approved = approved.hint_for(Reason::NotFound, "chancery cluster status")?;
-    let (node, expire_time) = (NodeName(args.node.0), rfc3339(approved.expire_time.as_ref()));
+    let node = NodeName(args.node.0);
+    let expire_time = rfc3339(approved.expire_time.as_ref());
     let text = match &expire_time {
         Some(expires) => format!("{node} may fetch the root key once before {expires}"),
         None => format!("{node} has already used its approval"),

@@ -195,7 +195,8 @@ async fn wait_until_active(
         return Ok(root_key);
     }
     let Some(staged) = root_key.staged.as_ref() else { return Ok(root_key) };
-    let (epoch, started) = (staged.epoch, Instant::now());
+    let epoch = staged.epoch;
+    let started = Instant::now();
     let mut last_reported = Vec::new();
     loop {
         let latest = client.seal().get_root_key(GetRootKeyRequest {}).await?;

@@ -97,7 +97,8 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
             Seal::Passphrase(PassphraseSeal { passphrase: secret.expose().to_vec() })
         }
         SealTypeArg::Shamir => {
-            let (threshold, shares) = (args.seal_threshold.unwrap_or(3), args.seal_shares.unwrap_or(5));
+            let threshold = args.seal_threshold.unwrap_or(3);
+            let shares = args.seal_shares.unwrap_or(5);
             let cluster = client.trust_document().statement().cluster_id;
             let dir = args.seal_shares_dir.unwrap_or_default();
             let (public, file) = generate_shares(&dir, cluster, threshold, shares, context.dry_run())?;
@@ -116,7 +117,8 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
         }
     };
     let request = AddSealRequest { seal: Some(seal), request_id: request_id(), validate_only: context.dry_run() };
-    let (mut addresses, mut results) = (Vec::new(), Vec::new());
+    let mut addresses = Vec::new();
+    let mut results = Vec::new();
     for ReachedNode { address, client: node, .. } in nodes {
         addresses.push(address.to_string());
         results.push(node.seal().add(request.clone()).await);

@@ -51,7 +51,8 @@ async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
 }
 
 async fn create(key: String, context: &Context) -> Result<(), Failure> {
-    let (client, validate_only) = (context.client().await?, context.dry_run());
+    let client = context.client().await?;
+    let validate_only = context.dry_run();
     let request = CreateCanaryRequest { key: key.clone(), validate_only, ..Default::default() };
     // Marking first proves that the caller may manage canaries, so that a refusal leaves no key behind.
     let (canary, text) = match client.detection().create_canary(request.clone()).await {

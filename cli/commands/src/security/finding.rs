@@ -155,7 +155,8 @@ fn finding_text(finding: &Finding) -> String {
             format!("resolved as {verdict} by {} at {}", finding.resolved_by, full_time(finding.resolve_time.as_ref()))
         }
     };
-    let (first, last) = (full_time(finding.first_event_time.as_ref()), full_time(finding.last_event_time.as_ref()));
+    let first = full_time(finding.first_event_time.as_ref());
+    let last = full_time(finding.last_event_time.as_ref());
     let mut fields = vec![
         ("name", finding.name.clone()),
         ("severity", finding.severity.clone()),
@@ -195,7 +196,8 @@ fn incident_text(incident: &Incident) -> String {
     if incident.taken_count > 0 || !incident.keys.is_empty() {
         let mut keys = Table::new(["KEY", "ITEMS"]);
         incident.keys.iter().for_each(|(key, items)| keys.row([key.clone(), items.to_string()]));
-        let (start, end) = (full_time(incident.start_time.as_ref()), full_time(incident.end_time.as_ref()));
+        let start = full_time(incident.start_time.as_ref());
+        let end = full_time(incident.end_time.as_ref());
         text += &format!("\n\nTaken: {} from {start} to {end}\n{}", counted(incident.taken_count, "item"), keys.text());
     }
     if incident.findings.len() > 1 {
@@ -261,7 +263,8 @@ fn response_text(response: &Response) -> String {
 fn chart_text(chart: &Chart) -> String {
     let omitted = chart.values.len().saturating_sub(CHART_VALUES_SHOWN);
     let values: Vec<String> = chart.values.iter().skip(omitted).map(u64::to_string).collect();
-    let (interval, more) = (table_duration(chart.interval.as_ref()), if omitted > 0 { "... " } else { "" });
+    let interval = table_duration(chart.interval.as_ref());
+    let more = if omitted > 0 { "... " } else { "" };
     format!("{} per {interval}: {more}{} (usual: {})", chart.unit, values.join(" "), chart.usual)
 }
 
@@ -282,7 +285,8 @@ mod tests {
 
     #[test]
     fn flags_narrow_the_filter() {
-        let (severity, subject) = (Some("high".to_owned()), Some("a\"b".to_owned()));
+        let severity = Some("high".to_owned());
+        let subject = Some("a\"b".to_owned());
         let args = ListArgs { all: false, severity, subject, filter: FilterArgs { filter: "a = 1 OR b = 2".into() } };
         assert_eq!(
             args.to_filter(),
@@ -292,7 +296,8 @@ mod tests {
 
     #[test]
     fn traffic_is_searched_under_its_agent() {
-        let (subject, sources) = ("spiffe://td/ns/a/web".to_owned(), vec!["agents/edge/namespaces/a".to_owned()]);
+        let subject = "spiffe://td/ns/a/web".to_owned();
+        let sources = vec!["agents/edge/namespaces/a".to_owned()];
         let text = finding_text(&Finding { subject, sources, ..Finding::default() });
         assert!(text.contains("audit search --principal agents/edge\n"), "{text}");
     }
@@ -322,7 +327,8 @@ mod tests {
 
     #[test]
     fn hostile_text_cannot_reach_the_terminal_or_the_shell() {
-        let (subject, summary) = (r"users/ci/a\'; reboot".to_owned(), "\u{1b}[2J".to_owned());
+        let subject = r"users/ci/a\'; reboot".to_owned();
+        let summary = "\u{1b}[2J".to_owned();
         let text = finding_text(&Finding { subject, summary, ..Finding::default() });
         assert!(text.contains(r"--principal 'users/ci/a'\\''\''; reboot'") && !text.contains('\u{1b}'), "{text}");
     }

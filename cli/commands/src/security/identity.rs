@@ -103,7 +103,8 @@ const REVOCATION_COLUMNS: Columns<Revocation> = &[
 
 /// Runs an `identity` subcommand.
 pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(), Failure> {
-    let (service, validate_only) = (context.client().await?.identities(), context.dry_run());
+    let service = context.client().await?.identities();
+    let validate_only = context.dry_run();
     let (action, response) = match command {
         IdentityCommand::List(args) => {
             let request =

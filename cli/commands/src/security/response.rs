@@ -49,13 +49,15 @@ pub(crate) struct UndoArgs {
 
 /// Runs a `response` subcommand.
 pub(crate) async fn run(command: ResponseCommand, context: &Context) -> Result<(), Failure> {
-    let (client, validate_only) = (context.client().await?, context.dry_run());
+    let client = context.client().await?;
+    let validate_only = context.dry_run();
     match command {
         ResponseCommand::List(ListArgs { all, filter: FilterArgs { filter } }) => {
             let responses = client.responses();
             let parent = context.explicit_parent();
             let request = ListResponsesRequest { parent, filter: filter.clone(), ..Default::default() };
-            let (rows, now) = (fetch_all(request, &responses).await?, cluster_time::fetch(&client).await?);
+            let rows = fetch_all(request, &responses).await?;
+            let now = cluster_time::fetch(&client).await?;
             let shown = rows.into_iter().filter(|row| all || !filter.is_empty() || is_current(row, now));
             context.print_messages(shown.collect(), RESPONSE_COLUMNS)
         }

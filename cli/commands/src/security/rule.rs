@@ -154,7 +154,8 @@ async fn set_disabled(name: String, disabled: bool, context: &Context) -> Result
 }
 
 async fn enforce(EnforceArgs { name, since, yes }: EnforceArgs, context: &Context) -> Result<(), Failure> {
-    let (client, rule) = (context.client().await?, RuleName::parse(short_name(&name)).ok());
+    let client = context.client().await?;
+    let rule = RuleName::parse(short_name(&name)).ok();
     let since = cluster_time::resolve(&client, since).await?;
     note(&replay::replay(&client, since, rule.as_ref()).await?.text());
     if !yes && !context.dry_run() {

@@ -86,7 +86,8 @@ fn metrics_table(status: &wire::SecurityStatus) -> Table {
     let mut table = Table::new(["METRIC (30 DAYS)", "VALUE", "TARGET"]);
     add_incident_rows(&mut table, &status.incidents.unwrap_or_default());
     let false_positives = status.false_positives.map(|share| {
-        let (lower, upper) = (100.0 * share.lower_bound, 100.0 * share.upper_bound);
+        let lower = 100.0 * share.lower_bound;
+        let upper = 100.0 * share.upper_bound;
         format!("{}, 95% interval {lower:.1}% to {upper:.1}%", percentage(share.count, share.total, "triaged finding"))
     });
     add_row(&mut table, "False positives", false_positives, "at most 5%");
@@ -99,7 +100,8 @@ fn metrics_table(status: &wire::SecurityStatus) -> Table {
 
 fn add_incident_rows(table: &mut Table, metrics: &wire::IncidentMetrics) {
     let latency = |latency: wire::Latency| {
-        let (median, max) = (table_duration(latency.median.as_ref()), table_duration(latency.max.as_ref()));
+        let median = table_duration(latency.median.as_ref());
+        let max = table_duration(latency.max.as_ref());
         format!("median {median}, longest {max} ({})", counted(latency.count, "finding"))
     };
     add_row(table, "Time to detect, by rules", metrics.time_to_detect_by_rules.map(latency), "median at most 5s");

@@ -22,7 +22,8 @@ pub(crate) struct ValidateArgs {
 }
 
 pub(super) fn run(args: &ValidateArgs, context: &Context) -> Result<(), Failure> {
-    let (mut table, mut views) = (Table::new(["VALID RULE", "SEVERITY", "STEPS", "TITLE"]), Vec::new());
+    let mut table = Table::new(["VALID RULE", "SEVERITY", "STEPS", "TITLE"]);
+    let mut views = Vec::new();
     for RuleInfo { name, title, severity, technique, steps, .. } in read_rules(&args.paths)? {
         let step_names = steps.iter().map(|step| step.as_str()).collect::<Vec<_>>().join(",");
         table.row([name.to_string(), severity.to_string(), or_dash(&step_names), title.clone()]);
@@ -51,7 +52,8 @@ pub(super) fn name_of(path: &Path) -> Result<RuleName, NameError> {
 /// Reads the given files, and the Sigma files directly in the given directories. Fails with one line for each invalid
 /// file.
 pub(super) fn read_rules(paths: &[PathBuf]) -> Result<Vec<RuleInfo>, Failure> {
-    let (mut rules, mut errors) = (Vec::<RuleInfo>::new(), Vec::new());
+    let mut rules = Vec::<RuleInfo>::new();
+    let mut errors = Vec::new();
     for path in paths {
         for file in list_files(path)? {
             match read_rule(&file) {

@@ -119,7 +119,8 @@ mod tests {
 
     #[tokio::test]
     async fn replacing_the_start_keeps_the_layout_and_the_rest() {
-        let (old, header) = (sample(1_000, 7), sample(232, 11));
+        let old = sample(1_000, 7);
+        let header = sample(232, 11);
         for text in layouts(&old) {
             for cut in (500..512).chain([text.len()]) {
                 let (start, rest) = text.as_bytes().split_at(cut);

@@ -39,7 +39,8 @@ impl RangeArgs {
             let time = text.or(self.during.as_deref()).map(parse_past_time);
             time.transpose().map_err(|reason| Failure::new(Exit::Invalid, reason))
         };
-        let (since, until) = (parse(self.since.as_deref())?, parse(self.until.as_deref())?);
+        let since = parse(self.since.as_deref())?;
+        let until = parse(self.until.as_deref())?;
         if self.during.is_some() && !matches!(since, Some(TimeArg::Period(..) | TimeArg::Relative(..))) {
             return Err(Failure::new(Exit::Invalid, "`--during` takes a day, a week or a month").hint("--since TIME"));
         }
@@ -47,7 +48,8 @@ impl RangeArgs {
             return Ok((None, None));
         }
         let now = cluster_time::fetch(client).await?;
-        let (since, until) = (since.map(|time| time.at(now)), until.map(|time| time.end(now)));
+        let since = since.map(|time| time.at(now));
+        let until = until.map(|time| time.end(now));
         // An empty result would look as if nothing had happened.
         if let Some((since, until)) = since.zip(until).filter(|(since, until)| since >= until) {
             let text = format!("the range is empty, because it starts at {since} and ends at {until}");
@@ -88,7 +90,8 @@ pub(crate) async fn read_all(
         }
         for record in &page.records {
             if remaining == 0 {
-                let (limit, time) = (args.limit, record.time.as_ref().map_or(since, from_wire_time));
+                let limit = args.limit;
+                let time = record.time.as_ref().map_or(since, from_wire_time);
                 warnings.push(format!(
                     "the search was truncated after {limit} records, at {time}: raise --limit or shorten --since"
                 ));

@@ -47,7 +47,8 @@ impl Ciphertext {
         if !armor::is_text(&start) {
             return Ok(Self { reader: Box::new(input), size, is_text: false, start });
         }
-        let (size, start) = (size.map(|size| size / 4 * 3), armor::decode_start(&start));
+        let size = size.map(|size| size / 4 * 3);
+        let start = armor::decode_start(&start);
         Ok(Self { reader: Box::new(armor::decode(input)), size, is_text: true, start })
     }
 

@@ -59,7 +59,8 @@ fn persist(temporary: NamedTempFile, path: &Path) -> io::Result<()> {
 /// Writes asynchronously, so that Ctrl-C works while a pipe is full.
 async fn copy_to_stdout(mut spool: SpooledTempFile) -> Result<(), Failure> {
     spool.rewind().map_err(|error| spool_failure(&error))?;
-    let (mut stdout, mut buffer) = (tokio::io::stdout(), vec![0; 256 * 1_024]);
+    let mut stdout = tokio::io::stdout();
+    let mut buffer = vec![0; 256 * 1_024];
     loop {
         let length = spool.read(&mut buffer).map_err(|error| spool_failure(&error))?;
         if length == 0 {

@@ -57,17 +57,20 @@ impl Nodes {
             join_all(addresses.iter().map(|address| identify(client, address))),
             context.refresh_nodes(client)
         );
-        let (mut identified, mut failed) = (BTreeMap::new(), Vec::new());
+        let mut identified = BTreeMap::new();
+        let mut failed = Vec::new();
         for (address, result) in addresses.iter().zip(results) {
             match result {
                 Ok(node) => drop(identified.insert(node.id, node)),
                 Err(reason) => failed.push((address, reason)),
             }
         }
-        let (trust, failed) = (client.trust_document(), &failed);
+        let trust = client.trust_document();
+        let failed = &failed;
         let searches = trust.statement().nodes.iter().map(|trusted_node| {
-            let (id, address, identified) =
-                (trusted_node.node, &trusted_node.api_address, identified.remove(&trusted_node.node));
+            let id = trusted_node.node;
+            let address = &trusted_node.api_address;
+            let identified = identified.remove(&trusted_node.node);
             async move {
                 let result = match (identified, failed.iter().find(|(tried, _)| *tried == address)) {
                     (Some(node), _) => Ok(node),

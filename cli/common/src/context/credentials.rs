@@ -97,7 +97,8 @@ impl Context {
         let addresses = self.addresses().to_vec();
         let (endpoints, cluster_key_hash, trust_cache) = match (saved, self.cluster_key()) {
             (Some((dir, profile)), Some(key)) if key != profile.cluster_key_hash => {
-                let (path, saved_key) = (dir.path().display(), profile.cluster_key_hash);
+                let path = dir.path().display();
+                let saved_key = profile.cluster_key_hash;
                 let message = format!("`--cluster-key` is {key}, but `{path}` is for the cluster with key {saved_key}");
                 return Err(Failure::new(Exit::Untrusted, message).hint(
                     "use one `--credentials` directory per cluster; if its key was replaced, run `chancery context pin \

@@ -99,7 +99,8 @@ impl GlobalArgs {
         let context = contexts.get(&contexts.selected())?.clone();
         self.credentials = Some(context.credentials);
         if let Some(namespace) = context.namespace.filter(|_| self.has_default_namespace) {
-            (self.namespace, self.has_default_namespace) = (namespace, false);
+            self.namespace = namespace;
+            self.has_default_namespace = false;
         }
         Ok(self)
     }

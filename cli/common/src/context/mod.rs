@@ -257,7 +257,8 @@ impl Context {
 
     /// Connects with `config`, and applies the options for reads.
     pub async fn connect(&self, config: Config) -> Result<Client, Failure> {
-        let (site, endpoints) = (config.site.clone(), config.endpoints.clone());
+        let site = config.site.clone();
+        let endpoints = config.endpoints.clone();
         let mut client = Client::connect(config).await?;
         if let Some(site) = site.filter(|_| self.client.get().is_none())
             && let Err(warning) = client.trust_document().statement().check_site(&site, &endpoints)

@@ -69,7 +69,8 @@ pub async fn destination(
     rows: &[Namespace],
     parents: BTreeMap<String, String>,
 ) -> Result<Destination, Failure> {
-    let (mut namespaces, mut prefixes) = (BTreeSet::new(), BTreeMap::new());
+    let mut namespaces = BTreeSet::new();
+    let mut prefixes = BTreeMap::new();
     for row in rows {
         let name = NamespaceName::parse(short_name(&row.name));
         let name = name.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
@@ -99,7 +100,9 @@ async fn import_namespace(
     let existing = fetch_entries_of(client, namespace, "").await?;
     let mut existing: BTreeMap<String, Entry> =
         existing.into_iter().map(|entry| (short_name(&entry.name).to_owned(), entry)).collect();
-    let (mut outcomes, mut names, mut steps) = (Outcomes::new(), Vec::new(), Vec::new());
+    let mut outcomes = Outcomes::new();
+    let mut names = Vec::new();
+    let mut steps = Vec::new();
     for entry in entries {
         match entry.plan(existing.remove(&entry.name)) {
             Ok(None) => {}
@@ -113,7 +116,8 @@ async fn import_namespace(
         }
     }
     let mut refusals = find_refusals(client, namespace, &steps).await?;
-    let (mut accepted_names, mut accepted) = (Vec::new(), Vec::new());
+    let mut accepted_names = Vec::new();
+    let mut accepted = Vec::new();
     for (index, (name, step)) in names.into_iter().zip(steps).enumerate() {
         if let Some(failure) = refusals.remove(&index) {
             let reason = failure.message().trim_start_matches(format!("{name}: ").as_str()).to_owned();
@@ -136,7 +140,9 @@ async fn find_refusals(
     namespace: &NamespaceName,
     steps: &[EntryWrite],
 ) -> Result<BTreeMap<usize, Failure>, Failure> {
-    let (entries, mut refusals, mut pending) = (client.entries(), BTreeMap::new(), vec![(0, steps)]);
+    let entries = client.entries();
+    let mut refusals = BTreeMap::new();
+    let mut pending = vec![(0, steps)];
     while let Some((start, part)) = pending.pop() {
         let Err((_, failure)) = write_batches(&entries, &batches(namespace, part), true).await else { continue };
         // Do not repeat a denied call, which would look like probing.
@@ -183,7 +189,9 @@ impl ItemView {
     }
 
     fn new(Item { spire_id, spiffe_id, mapping, .. }: Item, outcomes: &mut Outcomes) -> Self {
-        let (changes, warnings, problems) = (Vec::new(), Vec::new(), Vec::new());
+        let changes = Vec::new();
+        let warnings = Vec::new();
+        let problems = Vec::new();
         let skipped = Self { spire_id, spiffe_id, action: "skip", name: None, changes, warnings, problems };
         match mapping {
             Mapping::Skipped(problems) => Self { problems, ..skipped },

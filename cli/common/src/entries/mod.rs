@@ -61,7 +61,8 @@ pub async fn validate_and_apply(
         // The server validates each batch separately, so check the quota for all batches together.
         let new_count = steps.iter().filter(|step| matches!(step, EntryWrite::Create(_))).count();
         check_quota(client, new_count, namespace).await?;
-        let (changes, batches) = (steps.len(), batches.len());
+        let changes = steps.len();
+        let batches = batches.len();
         note(&format!("note: {changes} changes are split into {batches} batches; each batch is atomic"));
     }
     let entries = client.entries();
@@ -86,7 +87,8 @@ async fn write_batches(
     batches: &[BatchWriteEntriesRequest],
     validate_only: bool,
 ) -> Result<(), (usize, Failure)> {
-    let (waiting, mut completed) = (Spinner::start(), 0);
+    let waiting = Spinner::start();
+    let mut completed = 0;
     for batch in batches {
         let request = BatchWriteEntriesRequest { validate_only, ..batch.clone() };
         // Only a valid batch is refused for lack of approval, and only the real call requests that approval.

@@ -102,7 +102,8 @@ pub async fn fetch_all<R: ListRequest>(request: R, service: &R::Service) -> Resu
 /// # Errors
 /// Returns the error of the call or of its stream.
 pub async fn fetch_crls(service: &api::Pki, name: String, version: u32) -> Result<Vec<u8>, Error> {
-    let (mut stream, mut pem) = (service.get_crl(proto::ca::v1::GetCrlRequest { name, version }).await?, Vec::new());
+    let mut stream = service.get_crl(proto::ca::v1::GetCrlRequest { name, version }).await?;
+    let mut pem = Vec::new();
     while let Some(part) = stream.next().await? {
         pem.extend(part.pem);
     }
@@ -118,7 +119,8 @@ where
     F: Fn(String) -> U,
     U: Future<Output = Page<T>>,
 {
-    let (mut items, mut token) = (Vec::new(), String::new());
+    let mut items = Vec::new();
+    let mut token = String::new();
     loop {
         let (page, next) = fetch(token.clone()).await?;
         items.extend(page);

@@ -59,7 +59,8 @@ pub fn instructions(approval: &Approval) -> Option<String> {
         [] => String::new(),
         names => format!(" other than {}", names.join(" and ")),
     };
-    let (name, admins) = (&approval.name, counted(missing, "admin"));
+    let name = &approval.name;
+    let admins = counted(missing, "admin");
     let command = format!("chancery auth approval approve {}", short_name(name));
     let reset = if approval.reset_index > 0 { format!("; {RESET_NOTE}") } else { String::new() };
     (missing > 0)

@@ -82,7 +82,8 @@ impl manifest::Cluster for Connection {
 /// Fails on a link to a directory. Following it could loop, and skipping it would let `--prune` delete what its
 /// files declare.
 pub fn find_files(dir: &Path) -> Result<BTreeSet<PathBuf>, Failure> {
-    let (mut files, mut pending) = (BTreeSet::new(), vec![dir.to_owned()]);
+    let mut files = BTreeSet::new();
+    let mut pending = vec![dir.to_owned()];
     while let Some(dir) = pending.pop() {
         let unreadable = |error| Failure::from_file_error("read", &dir, &error);
         for entry in std::fs::read_dir(&dir).map_err(unreadable)? {

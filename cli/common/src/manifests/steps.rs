@@ -84,7 +84,8 @@ async fn execute_together(connection: &Connection, plan: &Plan, approval: &Appro
 
 /// Sends the steps in order, and stops at the first failure.
 async fn execute_each(connection: &Connection, plan: &Plan) -> Result<(), Failure> {
-    let (mut spinner, mut last_printed) = (Spinner::start(), Instant::now());
+    let mut spinner = Spinner::start();
+    let mut last_printed = Instant::now();
     let total = plan.changes.len();
     for (index, step) in plan.steps.iter().enumerate() {
         let done = plan.changes.partition_point(|change| change.step < index);

@@ -118,7 +118,8 @@ mod tests {
             outer.fields().filter_map(|field| field.kind().as_message().cloned()).collect()
         };
         // A message can contain itself, as a finding does through its incident.
-        let (mut pending, mut seen) = (nested(message), Vec::new());
+        let mut pending = nested(message);
+        let mut seen = Vec::new();
         while let Some(inner) = pending.pop() {
             if !seen.contains(&inner) {
                 pending.extend(nested(&inner));
@@ -140,7 +141,8 @@ mod tests {
 
     #[test]
     fn secret_field_is_omitted() {
-        let (serial, private_key) = ("07".to_owned(), vec![1]);
+        let serial = "07".to_owned();
+        let private_key = vec![1];
         let json = proto::ca::v1::Certificate { serial, private_key, ..Default::default() }.to_json().expect("JSON");
         assert_eq!((json["serial"].as_str(), json.get("private_key")), (Some("07"), None));
     }

@@ -40,7 +40,8 @@ pub fn rfc3339(time: Option<&Timestamp>) -> Option<String> {
 /// Formats a duration for JSON output as seconds with an `s` suffix, as protobuf's JSON mapping does.
 pub fn json_duration(duration: Option<&Duration>) -> Option<String> {
     let millis = from_wire_duration(duration?).0;
-    let (whole, rest) = (millis / 1_000, millis % 1_000);
+    let whole = millis / 1_000;
+    let rest = millis % 1_000;
     Some(if rest == 0 { format!("{whole}s") } else { format!("{whole}.{rest:03}s") })
 }
 

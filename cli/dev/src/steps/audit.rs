@@ -20,14 +20,18 @@ use super::failover::format_thousands;
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
     let heads = collect_heads(cluster).await?;
-    let (mut count, mut gaps, mut logs) = (0, 0, 0);
+    let mut count = 0;
+    let mut gaps = 0;
+    let mut logs = 0;
     let mut rotations = Rotations::default();
     // Every node has a copy of every log. Reading one copy is enough, because it is checked against the tree heads of
     // all nodes.
     let client = cluster.first_node_client()?;
     for copy in wait_for_copies(&client, &heads).await? {
         let report = verify(&client, copy.log, &heads, &mut rotations).await?;
-        (count, gaps, logs) = (count + report.head.size, gaps + report.gaps, logs + 1);
+        count += report.head.size;
+        gaps += report.gaps;
+        logs += 1;
     }
     StepError::ensure(logs == cluster.nodes.len() + 1, || {
         format!("expected one log per node plus the cluster log, found {logs}")
@@ -112,7 +116,8 @@ impl Rotations {
         if let Some((version, times)) = self.0.iter().find(|(_, times)| **times != 1) {
             return Err(StepError::new(format!("v{version} of the key was added {times} times")));
         }
-        let (first, last) = (self.0.keys().next(), self.0.keys().last());
+        let first = self.0.keys().next();
+        let last = self.0.keys().last();
         let span = first.zip(last).map_or(0, |(first, last)| (last - first + 1) as usize);
         StepError::ensure(span == self.0.len(), || format!("{} of {span} versions have a record", self.0.len()))
     }

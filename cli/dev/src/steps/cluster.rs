@@ -35,7 +35,8 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     let ready = status::wait_until(cluster, |status, nodes| status::not_ready_reason(status, nodes.len())).await?;
     enroll_agent(cluster).await?;
     let ports: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.port().to_string()).collect();
-    let (count, ports) = (cluster.nodes.len(), ports.join(" "));
+    let count = cluster.nodes.len();
+    let ports = ports.join(" ");
     let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
     let suffix = if is_new { "" } else { " restarted" };
     Ok(StepOutcome::Passed(format!("{nodes}{suffix}, leader node-{}, api 127.0.0.1:{ports}", ready.leader)))

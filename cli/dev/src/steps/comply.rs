@@ -15,7 +15,8 @@ pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> 
     let with_status = |status: Status| -> Vec<&str> {
         results.iter().filter(|result| result.status == status.as_str()).map(|result| result.check.as_str()).collect()
     };
-    let (passed, failed) = (with_status(Status::Pass).len(), with_status(Status::Fail));
+    let passed = with_status(Status::Pass).len();
+    let failed = with_status(Status::Fail);
     StepError::ensure(failed.contains(&SEAL_CHECK), || format!("the file seal did not fail the check {SEAL_CHECK}"))?;
     Ok(StepOutcome::Passed(format!(
         "{passed} checks pass, {} not assessed; a dev cluster fails {}:\n{}",

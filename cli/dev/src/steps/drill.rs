@@ -48,7 +48,8 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     node.keys().get(GetKeyRequest { name: KEY.to_owned() }).await?;
     let request = EncryptRequest { name: KEY.to_owned(), plaintext: b"4111".to_vec(), ..Default::default() };
     let ciphertext = hex::encode(node.crypto().encrypt(request).await?.ciphertext);
-    let (address, key_hash) = (cluster.first_node_address()?.to_string(), cluster.cluster_key_hash()?.to_hex());
+    let address = cluster.first_node_address()?.to_string();
+    let key_hash = cluster.cluster_key_hash()?.to_hex();
 
     let id = spiffe_id(&name);
     let arguments: [&str; 7] = ["--id", &id, "attack", &address, &key_hash, &ciphertext, &canary];
@@ -98,7 +99,9 @@ async fn end_earlier_drills(cluster: &DevCluster) -> Result<(), StepError> {
     let comment = "`chancery dev` started another drill";
     for finding in list_findings(cluster).await?.into_iter().filter(|finding| finding.drill) {
         if finding.verdict.is_empty() {
-            let (name, verdict, comment) = (finding.name, Verdict::Drill.to_string(), comment.to_owned());
+            let name = finding.name;
+            let verdict = Verdict::Drill.to_string();
+            let comment = comment.to_owned();
             client.findings().resolve(ResolveFindingRequest { name, verdict, comment, ..Default::default() }).await?;
         }
         if let Some(response) = finding.response.filter(|response| response.state == "active") {
@@ -123,8 +126,9 @@ async fn register_hostile(cluster: &DevCluster) -> Result<String, StepError> {
         Err(error) if error.reason() == Some(Reason::NotFound) => next_name(""),
         Err(error) => return Err(error.into()),
     };
+    let [_, backend] = WORKLOADS;
     // A hard link has its own path, and saves copying a large binary.
-    let ([_, backend], path) = (WORKLOADS, program(cluster, HOSTILE));
+    let path = program(cluster, HOSTILE);
     let _ = std::fs::remove_file(&path);
     std::fs::hard_link(program(cluster, backend), &path).map_err(StepError::io(&path))?;
     let selectors =
@@ -142,7 +146,8 @@ fn next_name(previous_path: &str) -> String {
 
 /// Creates the canary key if needed, and announces a drill for the workload. Returns the key's resource name.
 async fn prepare_drill(cluster: &DevCluster, workload: &str) -> Result<String, StepError> {
-    let (key, detection) = (ensure_key(cluster, CANARY_KEY_ID).await?, cluster.client()?.detection());
+    let key = ensure_key(cluster, CANARY_KEY_ID).await?;
+    let detection = cluster.client()?.detection();
     allow_existing(detection.create_canary(CreateCanaryRequest { key: key.clone(), ..Default::default() }).await)?;
     match detection.delete_window(DeleteWindowRequest { name: WINDOW.to_owned(), ..Default::default() }).await {
         Err(error) if error.reason() != Some(Reason::NotFound) => return Err(error.into()),
@@ -190,7 +195,8 @@ fn describe_times(finding: &Finding) -> Result<String, StepError> {
     let time = |time: Option<&Timestamp>| {
         time.map(from_wire_time).ok_or_else(|| StepError::new(format!("{} lacks a timestamp", finding.name)))
     };
-    let (attacked, detected) = (time(finding.first_event_time.as_ref())?, time(finding.create_time.as_ref())?);
+    let attacked = time(finding.first_event_time.as_ref())?;
+    let detected = time(finding.create_time.as_ref())?;
     let contained = time(finding.response.as_ref().and_then(|response| response.effective_time.as_ref()))?;
     Ok(format!(
         "detected in {}, contained everywhere {} later",

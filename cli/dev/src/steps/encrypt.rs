@@ -15,7 +15,8 @@ use super::KEY;
 pub(crate) async fn run(cluster: &mut DevCluster, file: Option<&Path>) -> Result<StepOutcome, StepError> {
     let work_dir = cluster.layout.path("work");
     let PlaintextFile { name, path, bytes, sha256, prefix } = PlaintextFile::find(file, &work_dir)?;
-    let (keys, binding) = (KmsKeyProvider::new(cluster.client()?.clone(), KEY.to_owned()), sample_binding()?);
+    let keys = KmsKeyProvider::new(cluster.client()?.clone(), KEY.to_owned());
+    let binding = sample_binding()?;
     let ciphertext_path = work_dir.join("sample.chy");
     let input = tokio::fs::File::open(&path).await.map_err(StepError::io(&path))?;
     let encrypted = encrypt_to_file(&keys, &binding, input, &ciphertext_path, |_| {}).await?;

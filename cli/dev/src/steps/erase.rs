@@ -23,13 +23,15 @@ const SUBJECT_ID: &str = "customer-42";
 const ADDRESS: &[u8] = b"1 Main Street";
 
 pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> {
-    let (client, node) = (cluster.client()?, cluster.first_node_client()?);
+    let client = cluster.client()?;
+    let node = cluster.first_node_client()?;
     let subject = look_up(client).await?;
     if let Some(hold) = subject.holds.first() {
         return Ok(StepOutcome::Skipped(format!("{hold} blocks erasure")));
     }
     // An earlier run has erased the subject, so it must be created explicitly.
-    let (parent, names) = (PARENT.to_owned(), vec![subject.name.clone()]);
+    let parent = PARENT.to_owned();
+    let names = vec![subject.name.clone()];
     let request =
         CreateSubjectsRequest { parent: parent.clone(), names: names.clone(), recreate: true, ..Default::default() };
     client.subjects().create(request).await?;

@@ -72,7 +72,8 @@ async fn wait_for_traffic(cluster: &mut DevCluster, load: &Load, since: &Counts)
         cluster.check_running()?;
         let now = load.counts();
         now.check()?;
-        let (decryptions, svids) = (now.decrypts - since.decrypts, now.svids - since.svids);
+        let decryptions = now.decrypts - since.decrypts;
+        let svids = now.svids - since.svids;
         let enough = decryptions >= DECRYPTS_MIN && svids >= SVIDS_MIN;
         Ok(if enough {
             PollResult::Ready(())
@@ -138,7 +139,8 @@ async fn wait_for_decrypt(cluster: &mut DevCluster, index: usize) -> Result<(), 
     poll_until(WAIT_TIMEOUT, async || {
         cluster.check_running()?;
         let node = cluster.nodes.get(index).ok_or_else(|| StepError::new("the killed node is not in the node list"))?;
-        let (keys, sample) = (KmsKeyProvider::decrypt_only(cluster.node_client(node)?), cluster.sample()?);
+        let keys = KmsKeyProvider::decrypt_only(cluster.node_client(node)?);
+        let sample = cluster.sample()?;
         Ok(match keys.decrypt(&sample.unary_ciphertext, &sample_binding()?).await {
             Ok(decrypted) if decrypted.plaintext.expose() == sample.prefix.as_slice() => PollResult::Ready(()),
             Ok(_) => return Err(StepError::new(format!("{} returned the wrong plaintext", node.name))),

@@ -44,7 +44,8 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
 
 /// Lets a workload decrypt with the tour's key for some hours.
 pub(super) async fn grant_decrypter(cluster: &DevCluster, workload: &str) -> Result<(), StepError> {
-    let (role, scope) = ("key-decrypter".to_owned(), KEY.to_owned());
+    let role = "key-decrypter".to_owned();
+    let scope = KEY.to_owned();
     let binding = Some(Binding { principal: spiffe_id(workload), role, scope, ..Binding::default() });
     let ttl = Some(prost_types::Duration { seconds: GRANT_TTL_SECS, nanos: 0 });
     cluster.client()?.operators().grant_role(GrantRoleRequest { binding, ttl, ..Default::default() }).await?;

@@ -27,7 +27,8 @@ pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> 
     // This linearizable read waits until the node has the key.
     let node = cluster.first_node_client()?;
     let key = node.keys().get(GetKeyRequest { name: format!("{PARENT}/keys/{KEY_ID}") }).await?;
-    let (name, version) = (key.name, key.primary_version);
+    let name = key.name;
+    let version = key.primary_version;
 
     let request = MaskRequest { name: name.clone(), version, values: vec![CARD.to_owned()], ..Default::default() };
     let masked = only_value(node.masking().mask(request).await?.results)?;

@@ -15,8 +15,10 @@ use super::PARENT;
 use super::register::{WORKLOADS, program, spiffe_id};
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
-    let ([frontend, backend], started) = (WORKLOADS, values::now());
-    let (front_id, back_id) = (spiffe_id(frontend), spiffe_id(backend));
+    let [frontend, backend] = WORKLOADS;
+    let started = values::now();
+    let front_id = spiffe_id(frontend);
+    let back_id = spiffe_id(backend);
     let text = format!(
         r#"@id("frontend-calls-backend")
 permit (principal == Workload::"{front_id}", action in Action::"mesh", resource == Service::"{back_id}");

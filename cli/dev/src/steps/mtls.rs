@@ -9,7 +9,8 @@ use super::register::{WORKLOADS, program, spiffe_id};
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
     let [frontend, backend] = WORKLOADS;
-    let (front_id, back_id) = (spiffe_id(frontend), spiffe_id(backend));
+    let front_id = spiffe_id(frontend);
+    let back_id = spiffe_id(backend);
     let socket = cluster.agent_socket();
     let mut server = Workload::start(&program(cluster, backend), &socket, &["serve", &front_id])?;
     expect_event(&mut server, WorkloadEvent::Identity { spiffe_id: back_id.clone() }).await?;

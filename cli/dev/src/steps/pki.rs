@@ -18,8 +18,10 @@ pub(super) const ISSUER: &str = "certificateIssuers/dev";
 const DNS_SUFFIX: &str = "intranet.test";
 
 pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> {
-    let (client, parent) = (cluster.client()?, format!("namespaces/{NAMESPACE}"));
-    let (profile, host) = (format!("{parent}/certificateProfiles/web"), format!("wiki.{DNS_SUFFIX}"));
+    let client = cluster.client()?;
+    let parent = format!("namespaces/{NAMESPACE}");
+    let profile = format!("{parent}/certificateProfiles/web");
+    let host = format!("wiki.{DNS_SUFFIX}");
     set_up(client, &profile).await?;
     let csr = CertificateKey::generate(CertificateKeyType::EcdsaP256)?.leaf_request()?;
     let request = CreateCertificateRequest { profile, csr, dns_names: vec![host.clone()], ..Default::default() };

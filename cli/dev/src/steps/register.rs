@@ -25,7 +25,8 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     let mut changed = 0;
     for name in WORKLOADS {
         let program = program(cluster, name);
-        let (binary, copy) = (cluster.program().clone(), program.clone());
+        let binary = cluster.program().clone();
+        let copy = program.clone();
         let sha256 = tokio::task::spawn_blocking(move || copy_with_name(&binary, &copy, name)).await??;
         let selectors = vec![
             format!("unix:uid:{}", rustix::process::geteuid().as_raw()),

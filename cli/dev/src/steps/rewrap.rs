@@ -10,7 +10,8 @@ use super::super::step_error::StepError;
 use super::{KEY, PARENT};
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
-    let (sample, binding) = (cluster.sample()?, sample_binding()?);
+    let sample = cluster.sample()?;
+    let binding = sample_binding()?;
     let context = binding.context.iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
     let context: std::collections::BTreeMap<_, _> = context.collect();
     let request = ReEncryptRequest {
@@ -24,7 +25,8 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     let client = cluster.client()?;
     let index = client.last_index().ok_or_else(|| StepError::new("no response had an index token"))?;
     let rewrapped = client.with_min_index(index).crypto().re_encrypt(request).await?;
-    let (from, to) = (rewrapped.source_version, rewrapped.version);
+    let from = rewrapped.source_version;
+    let to = rewrapped.version;
     StepError::ensure(rewrapped.key == KEY && from == sample.version && to > from, || {
         format!("unexpected rewrap from v{from} to v{to} of {}", rewrapped.key)
     })?;

@@ -19,6 +19,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     }
     seals.sort();
     seals.dedup();
-    let (count, kind) = (cluster.nodes.len(), seals.join(", "));
+    let count = cluster.nodes.len();
+    let kind = seals.join(", ");
     Ok(StepOutcome::Passed(format!("{count} of {count} unsealed ({kind} seal: for development only)")))
 }

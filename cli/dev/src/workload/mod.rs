@@ -209,7 +209,8 @@ pub(super) async fn ask_agent(socket: &Path, leaf: &[u8]) -> Result<WorkloadEven
 
 /// Fetches the SVID for `id`, or else the first one, without retrying.
 pub(super) async fn fetch(socket: &Path, id: Option<&SpiffeId>) -> Result<X509Svid, WorkloadError> {
-    let (svids, id) = (watch_x509(socket).await?.next().await?.unwrap_or_default(), id.map(ToString::to_string));
+    let svids = watch_x509(socket).await?.next().await?.unwrap_or_default();
+    let id = id.map(ToString::to_string);
     let svid = svids.into_iter().find(|svid| id.as_ref().is_none_or(|id| *id == svid.spiffe_id));
     svid.ok_or_else(|| WorkloadError::SvidNotFound(id.unwrap_or_else(|| "any ID".to_owned())))
 }

@@ -110,7 +110,9 @@ async fn authorize(tcp: TcpStream, svids: &mut SvidCache<'_>, peer: &SpiffeId) -
 }
 
 async fn send(args: &TrafficArgs, nodes: Vec<Address>, mut svids: SvidCache<'_>) {
-    let (started, mut attempts, mut client) = (Instant::now(), Attempts::default(), None);
+    let started = Instant::now();
+    let mut attempts = Attempts::default();
+    let mut client = None;
     for (round, key) in (0_u64..).zip(args.keys.iter().cycle()) {
         sleep(if started.elapsed() < BUSY_PERIOD { PAUSE } else { IDLE_PAUSE }).await;
         let use_key = async {

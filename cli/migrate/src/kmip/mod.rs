@@ -55,7 +55,8 @@ pub(super) async fn run(args: KmipArgs, context: &Context) -> Result<(), Failure
     let namespace = context.explicit_namespace().cloned().or_else(|| owner.namespace_in_path());
     let parent = namespace.map_or_else(|| context.parent(), |namespace| format!("namespaces/{namespace}"));
     let private_key = PkiFile::open_secret(&args.server.key)?.parse(crypto::pki_file::private_key)?;
-    let (owner, salt) = (Principal::Workload(owner), crypto::hash::sha256(private_key.expose()));
+    let owner = Principal::Workload(owner);
+    let salt = crypto::hash::sha256(private_key.expose());
 
     let mut server = KmipServer::connect(args.server, context.timeout()).await?;
     let (identifiers, total) = server.locate_all().await?;
@@ -65,12 +66,14 @@ pub(super) async fn run(args: KmipArgs, context: &Context) -> Result<(), Failure
     }
     let other_keys = find_other_keys(&client, &parent, &owner, &identifiers).await?;
     let destination = Destination { client, parent, owner, is_dry_run: context.dry_run(), salt, other_keys };
-    let (count, mut items) = (identifiers.len(), Vec::new());
+    let count = identifiers.len();
+    let mut items = Vec::new();
     if let Some(total) = total.filter(|total| usize::try_from(*total).is_ok_and(|total| total > count)) {
         let message = format!("the server has {total} objects, but listed only {count}: raise its limit for Locate");
         items.push(Item::failed("list", "Locate", &Failure::new(Exit::Failed, message)));
     }
-    let (progress, mut outage) = (Progress::items(count as u64, "objects"), None);
+    let progress = Progress::items(count as u64, "objects");
+    let mut outage = None;
     // Locate returns the last import first, and a client may take the first result as its current key.
     for identifier in identifiers.iter().rev() {
         // If either side is down, each remaining object would wait for the same timeout.
@@ -111,7 +114,8 @@ async fn find_other_keys(
 ) -> Result<BTreeMap<String, String>, Failure> {
     let filter = format!("kmip.owner=\"{owner}\"");
     let request = ListKeysRequest { parent: parent.to_owned(), filter, ..Default::default() };
-    let (identifiers, mut found) = (BTreeSet::from_iter(identifiers), BTreeMap::new());
+    let identifiers = BTreeSet::from_iter(identifiers);
+    let mut found = BTreeMap::new();
     for key in fetch_all(request, &client.keys()).await? {
         let object = key.kmip.unwrap_or_default();
         if key.destroy_time.or(key.scheduled_destroy_time).is_none() && !identifiers.contains(&object.identifier) {
@@ -179,7 +183,8 @@ impl Destination {
         if key.destroy_time.or(key.scheduled_destroy_time).is_some() {
             return conflict("was destroyed here: destroy it on the other server too, or run `chancery key restore`");
         }
-        let (copy, material) = (key.kmip.clone().unwrap_or_default(), KmipMaterial::decode(object, &attributes)?);
+        let copy = key.kmip.clone().unwrap_or_default();
+        let material = KmipMaterial::decode(object, &attributes)?;
         let secret = material.to_new_material()?.secret;
         let check_value = CheckValue::from_secret(material.object_type.algorithm(), secret.expose());
         // Secret data has no check value, so only this date tells apart two servers' objects with one identifier.
@@ -196,7 +201,8 @@ impl Destination {
         if !different.is_empty() {
             return conflict(&format!("already has this identifier, but differs in: {}", different.join(", ")));
         }
-        let (here, there) = (copy.state, source.state(now()).to_string());
+        let here = copy.state;
+        let there = source.state(now()).to_string();
         let warning = format!("it is {there} on the other server, but {here} here: only the client can change that");
         Ok(Vec::from_iter((here != there).then_some(warning)))
     }

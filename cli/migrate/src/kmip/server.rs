@@ -54,7 +54,8 @@ impl KmipServer {
 
     /// Returns the identifiers of the client's objects in the server's order, and their number if it states that.
     pub(super) async fn locate_all(&mut self) -> Result<(Vec<String>, Option<i32>), Failure> {
-        let (mut found, mut seen) = (Vec::<String>::new(), BTreeSet::<String>::new());
+        let mut found = Vec::<String>::new();
+        let mut seen = BTreeSet::<String>::new();
         // Version 1.3 added paging. The pages overlap by one, which shows if the server ignores the offset, or if the
         // list has shifted.
         while self.minor_version >= 3 && found.len() < OBJECTS_MAX as usize {
@@ -89,7 +90,8 @@ impl KmipServer {
         let item =
             Tag::BATCH_ITEM.with(vec![Tag::OPERATION.with(operation as u32), Tag::REQUEST_PAYLOAD.with(payload)]);
         let request = Tag::REQUEST_MESSAGE.with(vec![header, item]).encode();
-        let (timeout, was_open) = (self.timeout, self.stream.is_some());
+        let timeout = self.timeout;
+        let was_open = self.stream.is_some();
         let mut response = tokio::time::timeout(timeout, self.exchange(&request)).await;
         // Some servers close the connection after each response.
         if was_open && matches!(response, Ok(Err(_))) {

@@ -80,7 +80,8 @@ impl BundleSync {
 pub(super) async fn apply(spire: &SpireServer, client: &Client) -> Result<Item, Failure> {
     // This also checks SPIRE's bundle before anything changes.
     let mut item = plan(spire, client).await?;
-    let (external, mut sync) = (fetch_external(client).await?, BundleSync::default());
+    let external = fetch_external(client).await?;
+    let mut sync = BundleSync::default();
     if external.synchronized_by.is_empty() || external.sync_stopped {
         let request = SetExternalAuthoritiesRequest { synchronize: true, ..Default::default() };
         client.bundles().set_external(request).await?;
@@ -117,8 +118,8 @@ pub(super) async fn plan(spire: &SpireServer, client: &Client) -> Result<Item, F
         );
     }
     if !missing.roots.is_empty() || !missing.jwt_keys.is_empty() {
-        let (roots, keys) =
-            (counted(missing.roots.len() as u64, "root"), counted(missing.jwt_keys.len() as u64, "JWT key"));
+        let roots = counted(missing.roots.len() as u64, "root");
+        let keys = counted(missing.jwt_keys.len() as u64, "JWT key");
         changes.push(format!("SPIRE gets {roots} and {keys} of Chancery's, and keeps them until they expire"));
     }
     let mut item = item(if changes.is_empty() { Action::Unchanged } else { Action::Update }, changes.join("\n"));
@@ -145,7 +146,8 @@ pub(super) async fn verify(spire: Result<&SpireServer, &Failure>, client: &Clien
         Ok(spire) => Bundles::fetch(spire, client).await.map_err(|failure| failure.message().to_owned()),
         Err(failure) => Err(failure.message().to_owned()),
     };
-    let (reported, expires) = (full_time(sync_time.as_ref()), full_time(expire_time.as_ref()));
+    let reported = full_time(sync_time.as_ref());
+    let expires = full_time(expire_time.as_ref());
     let problem = match bundles {
         Err(reason) => reason,
         Ok(_) if synchronized_by.is_empty() => {
@@ -189,9 +191,11 @@ pub(super) fn item(action: Action, detail: impl Into<String>) -> Item {
 
 impl Bundles {
     async fn fetch(spire: &SpireServer, client: &Client) -> Result<Self, Failure> {
-        let (ours, theirs) = (client.bundles().get(GetBundleRequest {}).await?, spire.bundle().await?);
+        let ours = client.bundles().get(GetBundleRequest {}).await?;
+        let theirs = spire.bundle().await?;
         if ours.trust_domain != theirs.trust_domain {
-            let (ours, theirs) = (ours.trust_domain, theirs.trust_domain.escape_debug());
+            let ours = ours.trust_domain;
+            let theirs = theirs.trust_domain.escape_debug();
             let message = format!("SPIRE's trust domain is `{theirs}`, but the cluster's is `{ours}`");
             return Err(Failure::new(Exit::Invalid, message)
                 .hint(format!("check `--socket`, or set up a cluster with `--trust-domain {theirs}`")));

@@ -79,7 +79,8 @@ impl Needs {
 
 /// Makes the cluster match SPIRE as far as it can, or with `options.is_dry_run` only lists what that takes.
 pub(super) async fn run(spire: &SpireServer, client: &Client, options: &Options) -> Result<Vec<Item>, Failure> {
-    let (entries, agents) = (spire.entries().await?, spire.agents().await?);
+    let entries = spire.entries().await?;
+    let agents = spire.agents().await?;
     let fleet = Fleet::new(&agents, &entries, &options.parents, now());
     let namespaces = fetch_namespaces(client, None).await.hint_for(Reason::PermissionDenied, "run it as an admin")?;
     let mut destination = destination(client, &namespaces, options.parents.clone()).await?;
@@ -224,7 +225,8 @@ impl<'a> Import<'a> {
     /// Creates the group that replaces a parent ID, and adds those of `agents` that have enrolled. Returns whether the
     /// name is that group's.
     async fn fill_group(&mut self, parent_id: &str, id: &str, agents: BTreeSet<String>) -> bool {
-        let (name, api) = (format!("groups/{id}"), self.client.groups());
+        let name = format!("groups/{id}");
+        let api = self.client.groups();
         let old = self.groups.get(&name).cloned();
         if old.as_ref().is_some_and(|old| !old.description.starts_with(GROUP_DESCRIPTION)) {
             let failure = Failure::new(Exit::Conflict, format!("`{name}` exists with another description: delete it"));
@@ -266,7 +268,8 @@ impl<'a> Import<'a> {
             if old.is_some() {
                 return api.update(UpdateGroupRequest { name, add_members: members, ..Default::default() }).await;
             }
-            let (group_id, description) = (id.to_owned(), format!("{GROUP_DESCRIPTION}: {parent_id:.200}"));
+            let group_id = id.to_owned();
+            let description = format!("{GROUP_DESCRIPTION}: {parent_id:.200}");
             api.create(CreateGroupRequest { group_id, members, description, ..Default::default() }).await
         })
         .await;
@@ -302,12 +305,14 @@ impl<'a> Import<'a> {
                 let namespace = Some(Namespace { trusted_on_shared_agents: true, ..Namespace::default() });
                 let request =
                     CreateNamespaceRequest { namespace_id: name.to_string(), namespace, ..Default::default() };
-                let (api, item) =
-                    (self.client.namespaces(), Item::new("namespace", name.as_str(), Action::Create, detail));
+                let api = self.client.namespaces();
+                let item = Item::new("namespace", name.as_str(), Action::Create, detail);
                 self.change(item, async { api.create(request).await }).await;
             }
-            let (is_new, old) = (old.is_none(), old.unwrap_or_default());
-            let (mut prefixes, mut names) = (BTreeSet::new(), BTreeSet::new());
+            let is_new = old.is_none();
+            let old = old.unwrap_or_default();
+            let mut prefixes = BTreeSet::new();
+            let mut names = BTreeSet::new();
             let granted: Vec<DnsName> = old.dns_suffixes.iter().filter_map(|text| DnsName::parse(text).ok()).collect();
             let new_names = |entry: &MappedEntry| -> Vec<DnsName> {
                 entry.dns_names().filter(|name| !granted.iter().any(|suffix| name.is_under(suffix))).collect()
@@ -369,7 +374,8 @@ impl<'a> Import<'a> {
         field: &str,
         list: fn(&mut Namespace) -> &mut Vec<String>,
     ) {
-        let (api, name) = (self.client.namespaces(), format!("namespaces/{namespace}"));
+        let api = self.client.namespaces();
+        let name = format!("namespaces/{namespace}");
         let mut item = Item::new(kind, value, Action::Create, "");
         item.target.clone_from(&name);
         self.change(item, async {
@@ -383,7 +389,8 @@ impl<'a> Import<'a> {
 
     /// Imports the entries whose agents are ready, and returns an item for each of `mapped`, in order.
     async fn import_entries(&self, mapped: Vec<spire::Item>) -> Result<Vec<Item>, Failure> {
-        let (mut items, mut ready) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut ready = Vec::new();
         for item in mapped {
             let deferred = match &item.mapping {
                 Mapping::Entry(entry) => match self.withheld.get(&entry.name) {
@@ -431,7 +438,8 @@ impl<'a> Import<'a> {
                 .map(|(_, flag)| flag)
                 .collect();
             let is_behind = is_undone(item) || undone_aliases.contains(&parent_id);
-            let (namespaces, skipped) = (namespace.into_iter().collect(), u64::from(item.action == Action::Skip));
+            let namespaces = namespace.into_iter().collect();
+            let skipped = u64::from(item.action == Action::Skip);
             by_parent.entry(parent_id).or_default().add(&Needs { namespaces, flags, skipped, is_behind });
         }
         let mut needs = BTreeMap::<usize, Needs>::new();

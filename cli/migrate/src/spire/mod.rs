@@ -102,14 +102,16 @@ pub(super) async fn run(command: SpireCommand, context: &Context) -> Result<(), 
             return Err(Failure::new(Exit::Usage, "`--watch` cannot be used with `--dry-run`"));
         }
         SpireCommand::Apply { import, watch } if !context.dry_run() => {
-            let (spire, options) = (connect(&import.socket).await?, Options::new(import, context, false)?);
+            let spire = connect(&import.socket).await?;
+            let options = Options::new(import, context, false)?;
             if watch {
                 return keep_in_step(&spire, &client, &options, context).await;
             }
             [vec![bundles::apply(&spire, &client).await?], import::run(&spire, &client, &options).await?].concat()
         }
         SpireCommand::Plan(import) | SpireCommand::Apply { import, .. } => {
-            let (spire, options) = (connect(&import.socket).await?, Options::new(import, context, true)?);
+            let spire = connect(&import.socket).await?;
+            let options = Options::new(import, context, true)?;
             [vec![bundles::plan(&spire, &client).await?], import::run(&spire, &client, &options).await?].concat()
         }
         SpireCommand::Status(socket) => {
@@ -181,7 +183,8 @@ async fn keep_in_step(
         }
         *last = current;
     };
-    let (mut sync, has_synced) = (BundleSync::default(), tokio::sync::Notify::new());
+    let mut sync = BundleSync::default();
+    let has_synced = tokio::sync::Notify::new();
     let bundles = async {
         let mut last_error = None;
         loop {
@@ -206,7 +209,8 @@ async fn keep_in_step(
     let entries = async {
         has_synced.notified().await;
         note("keeping the bundles and entries in step until `chancery migrate spire finish`");
-        let (mut last_error, mut printed) = (None, BTreeSet::new());
+        let mut last_error = None;
+        let mut printed = BTreeSet::new();
         loop {
             let result = import::run(spire, client, options).await;
             report_once(&mut last_error, "the import", result.as_ref().err());
@@ -229,7 +233,9 @@ async fn keep_in_step(
 
 /// Lists each of SPIRE's agents whose own SVID is valid, with the identities that it can deliver.
 async fn hosts_in_use(spire: &SpireServer) -> Result<Vec<Item>, Failure> {
-    let (entries, agents, now) = (spire.entries().await?, spire.agents().await?, now());
+    let entries = spire.entries().await?;
+    let agents = spire.agents().await?;
+    let now = now();
     let fleet = Fleet::new(&agents, &entries, &BTreeMap::new(), now);
     let mut by_parent = BTreeMap::<String, BTreeSet<String>>::new();
     for entry in entries.iter().filter(|entry| !entry.is_node_alias() && !entry.has_expired(now)) {

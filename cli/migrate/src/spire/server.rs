@@ -186,7 +186,8 @@ impl SpireServer {
         size_tag: u32,
         parse: fn(&[u8]) -> Result<T, prost::DecodeError>,
     ) -> Result<Vec<T>, Failure> {
-        let (mut items, mut token) = (Vec::new(), String::new());
+        let mut items = Vec::new();
+        let mut token = String::new();
         loop {
             let mut request = Vec::new();
             prost::encoding::int32::encode(size_tag, &PAGE_SIZE, &mut request);
@@ -210,7 +211,8 @@ impl SpireServer {
     }
 
     fn failure(&self, path: &str, reason: &str) -> Failure {
-        let (socket, method) = (self.socket.display(), path.rsplit('/').next().unwrap_or(path));
+        let socket = self.socket.display();
+        let method = path.rsplit('/').next().unwrap_or(path);
         Failure::new(Exit::Unavailable, format!("SPIRE at `{socket}` failed {method}: {}", printable(reason)))
             .hint("check that the server is running, and that `--socket` is its socket and not an agent's")
     }

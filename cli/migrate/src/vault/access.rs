@@ -42,7 +42,8 @@ struct Decision {
 /// Returns an item for each selected login. It fails if the login may do more here than in Vault. Also returns a
 /// failed item for each auth method, PKI role or issuer that differs from Vault's.
 pub(super) async fn verify(migration: &Migration) -> Result<Vec<Item>, Failure> {
-    let (mut items, mut unused) = (Vec::new(), BTreeSet::from_iter(&migration.accepted));
+    let mut items = Vec::new();
+    let mut unused = BTreeSet::from_iter(&migration.accepted);
     let plan = Plan::build(migration).await?;
     let progress = Progress::items(plan.logins.len() as u64, "logins");
     let checks = plan.logins.iter().map(async |login| {
@@ -66,7 +67,8 @@ pub(super) async fn verify(migration: &Migration) -> Result<Vec<Item>, Failure> 
         }
     }
     for Step { mut item, documents, .. } in plan.steps {
-        let (path, kind) = (item.path.clone(), item.kind);
+        let path = item.path.clone();
+        let kind = item.kind;
         let is_changed = item.advice.iter().any(|advice| advice.text == pki::CHANGED_HERE);
         if is_changed && !unused.remove(&format!("{path}=role")) {
             let message =
@@ -104,7 +106,8 @@ pub(super) async fn verify(migration: &Migration) -> Result<Vec<Item>, Failure> 
 /// Compares one login. Also returns the arguments of `--accept-wider` that it needed.
 async fn check<'a>(plan: &Plan<'a>, login: &Login) -> Result<(Item, BTreeSet<&'a String>), Failure> {
     let migration = plan.migration;
-    let (mut item, mut used) = (Item::new("login-role", &login.path, Action::Verified, ""), BTreeSet::new());
+    let mut item = Item::new("login-role", &login.path, Action::Verified, "");
+    let mut used = BTreeSet::new();
     item.target.clone_from(&login.role.name);
     let Some(current) = &login.current else {
         item.action = Action::Skip;
@@ -118,7 +121,8 @@ async fn check<'a>(plan: &Plan<'a>, login: &Login) -> Result<(Item, BTreeSet<&'a
     for engine in &plan.engines {
         decisions.extend(ask_cluster(migration, engine, login).await?);
     }
-    let (mut differences, mut wider) = (find_differences(migration, login, &decisions, &mut item).await?, Vec::new());
+    let mut differences = find_differences(migration, login, &decisions, &mut item).await?;
+    let mut wider = Vec::new();
     // Vault's answers ignore conditions such as `allowed_parameters`, which this cluster does not enforce.
     let rules = &login.access.rules;
     differences.extend(decisions.iter().filter(|it| it.is_allowed && it.operation != "list").filter(|it| {
@@ -172,8 +176,10 @@ async fn find_differences<'a>(
     decisions: &'a [Decision],
     item: &mut Item,
 ) -> Result<BTreeSet<&'a Decision>, Failure> {
-    let (vault, mut differences) = (&migration.vault, BTreeSet::new());
-    let (mut compared, mut has_live_token) = (Vec::from_iter(decisions), false);
+    let vault = &migration.vault;
+    let mut differences = BTreeSet::new();
+    let mut compared = Vec::from_iter(decisions);
+    let mut has_live_token = false;
     // Only a live token has an entity. With it, Vault finds the groups and fills in the templates by itself.
     for accessor in &login.accessors {
         match ask_vault(vault, accessor, &compared).await {
@@ -231,7 +237,8 @@ async fn ask_cluster(migration: &Migration, engine: &Engine, login: &Login) -> R
         patterns.iter().flat_map(|pattern| pattern.split('/').skip(1)).chain(["*"]).map(|it| it.replace('*', LATER));
     let mut names: BTreeSet<String> = later.filter(|name| check_key_name(name).is_ok()).collect();
     names.extend(engine.keys.iter().map(|key| key.name.clone()).chain(engine.profiles.iter().map(|it| it.0.clone())));
-    let (mut requests, mut decisions) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut decisions = Vec::new();
     for &Route { operation, path: route, actions } in grants::routes(engine) {
         // The first remaining `+` is the name of a key or role, unless it is a number.
         let route = route.replace("issuer/+", "issuer/default");

@@ -171,7 +171,8 @@ fn is_exact(pattern: &str) -> bool {
 /// Returns whether a path matches a pattern.
 pub(super) fn matches(pattern: &str, path: &str) -> bool {
     let (pattern, is_prefix) = pattern.strip_suffix('*').map_or((pattern, false), |prefix| (prefix, true));
-    let (mut wanted, mut segments) = (pattern.split('/').peekable(), path.split('/'));
+    let mut wanted = pattern.split('/').peekable();
+    let mut segments = path.split('/');
     while let Some(want) = wanted.next() {
         let Some(segment) = segments.next() else { return false };
         if is_prefix && wanted.peek().is_none() {

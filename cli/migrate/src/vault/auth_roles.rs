@@ -70,10 +70,11 @@ pub(super) fn to_login_role(method: &Method, name: &str, source: &Data) -> Resul
     if role.identity_provider.is_empty() {
         return if source.flag("bind_secret_id") { Ok(role) } else { Err("it logs in without a secret ID".to_owned()) };
     }
-    (role.vault_name, role.is_default) = (name.to_owned(), method.config.text("default_role") == name);
+    role.vault_name = name.to_owned();
+    role.is_default = method.config.text("default_role") == name;
     if source.0.get("role_type").is_none() {
-        let (namespaces, names) =
-            (source.list("bound_service_account_namespaces"), source.list("bound_service_account_names"));
+        let namespaces = source.list("bound_service_account_namespaces");
+        let names = source.list("bound_service_account_names");
         // Vault expands `*` only at the ends.
         if namespaces.iter().chain(&names).any(|pattern| pattern.trim_matches('*').contains('*')) {
             return Err(unenforceable("bound_service_account_names"));
@@ -248,7 +249,8 @@ mod tests {
             });
             convert("i", source).expect("moves")
         };
-        let (loose, tight) = (role("a*", "", "10.0.0.0/8"), role("ab", "vault", "10.1.0.0/16"));
+        let loose = role("a*", "", "10.0.0.0/8");
+        let tight = role("ab", "vault", "10.1.0.0/16");
         assert_eq!(wider_conditions(&loose, &tight), ["more audiences", "more service accounts", "more addresses"]);
         assert!(wider_conditions(&tight, &loose).is_empty() && wider_conditions(&loose, &loose).is_empty());
 

@@ -101,7 +101,8 @@ impl IdentityStore {
         aliases: &[AliasPatterns],
     ) -> Result<Access, String> {
         let callers: Vec<_> = aliases.iter().flat_map(|patterns| self.callers(accessor, patterns)).collect();
-        let (mut access, mut counts) = (Access::default(), BTreeMap::<Rule, usize>::new());
+        let mut access = Access::default();
+        let mut counts = BTreeMap::<Rule, usize>::new();
         for caller in &callers {
             if caller.entity.is_some_and(|entity| entity.flag("disabled")) {
                 return Err("the entity of one of its callers is disabled, and a login role cannot exclude that".into());
@@ -114,7 +115,9 @@ impl IdentityStore {
                 let own = groups.chain(caller.entity).flat_map(|holder| holder.list("policies"));
                 own.chain(policies.iter().cloned()).map(|name| name.to_lowercase()).collect::<BTreeSet<_>>()
             };
-            let (certain, all, mut rules) = (names(true), names(false), BTreeSet::new());
+            let certain = names(true);
+            let all = names(false);
+            let mut rules = BTreeSet::new();
             // As in Vault, a policy that does not exist has no rules.
             for (name, policy) in all.iter().filter_map(|name| self.policies.get_key_value(name)) {
                 let unsupported = || format!("the policy `{name}` has a heredoc, a huge path or unsupported syntax");
@@ -124,7 +127,8 @@ impl IdentityStore {
                     let Some(pattern) = caller.expand(&rule.pattern) else { continue };
                     // Vault also drops a leading slash that comes from a template.
                     let trimmed = pattern.strip_prefix('/').filter(|_| rule.pattern.starts_with("{{"));
-                    (rule.pattern, rule.is_shared) = (trimmed.unwrap_or(&pattern).to_owned(), certain.contains(name));
+                    rule.pattern = trimmed.unwrap_or(&pattern).to_owned();
+                    rule.is_shared = certain.contains(name);
                     rules.insert(rule);
                 }
             }
@@ -143,7 +147,8 @@ impl IdentityStore {
     fn callers<'a>(&'a self, accessor: &'a str, patterns: &'a AliasPatterns) -> Vec<LoginCaller<'a>> {
         let is_name = |key: &str| key == "name" || key.starts_with("metadata.service_account_");
         let fixed_name = patterns.fields.get("name").map(String::as_str).filter(|name| !name.contains('*'));
-        let (mut entities, mut is_taken) = (Vec::new(), false);
+        let mut entities = Vec::new();
+        let mut is_taken = false;
         for (entity, alias) in self.entities.values().filter_map(|entity| Some((entity, alias(entity, accessor)?))) {
             let may_match = |(key, pattern): (&String, &String)| {
                 field(alias, key).is_none_or(|value| matches_pattern(&pattern.to_lowercase(), &value.to_lowercase()))

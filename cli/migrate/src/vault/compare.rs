@@ -159,7 +159,8 @@ impl<'a> Plan<'a> {
         existing: Option<&Mount>,
     ) -> Result<Mount, Failure> {
         let migration = self.migration;
-        let (local_path, namespace) = (migration.local_path(path), format!("namespaces/{}", migration.namespace));
+        let local_path = migration.local_path(path);
+        let namespace = format!("namespaces/{}", migration.namespace);
         let mut mount = match existing {
             Some(mount) if mount.r#type() != kind => {
                 let message = format!("the mount `{local_path}` exists here with another type");

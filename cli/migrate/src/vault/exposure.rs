@@ -93,7 +93,8 @@ fn enclosing_namespaces(namespace: &str) -> Vec<(&str, String)> {
 }
 
 fn find_readers(holders: &[Holder], keys: &Keys<'_>, accepted: &[String]) -> Vec<Item> {
-    let (mut items, mut unused) = (Vec::new(), BTreeSet::from_iter(accepted));
+    let mut items = Vec::new();
+    let mut unused = BTreeSet::from_iter(accepted);
     for holder in holders {
         let Some(problem) = describe_exposure(holder, keys) else { continue };
         let case = format!("{}{ACCEPTANCE}", holder.path);
@@ -134,7 +135,8 @@ fn exposed_paths(rules: &[Rule], mount: &str, names: &[&str]) -> Vec<String> {
     let mut found = BTreeMap::new();
     for rule in rules.iter().filter(|rule| rule.has("read") && rule.below(mount).is_some_and(has_route)) {
         // Only the callers that have this rule matter, such as a group of admins.
-        let (mut own, mut shared) = (rules.to_vec(), rule.clone());
+        let mut own = rules.to_vec();
+        let mut shared = rule.clone();
         shared.is_shared = true;
         own.push(shared);
         for name in names.iter().filter(|name| !acl::allows(&own, &format!("{mount}/keys/{name}/config"), "update")) {
@@ -152,7 +154,8 @@ fn download_paths(rule: &Rule, mount: &str, name: &str) -> Vec<String> {
     let pattern = rule.below(mount).unwrap_or_default();
     // A prefix keeps its `*`, and `VERSION` is no real version, so a denial of single values does not hide the others.
     let segment = |index: usize| pattern.split('/').nth(index).filter(|it| !matches!(*it, "" | "+" | "*"));
-    let (wrapping_key, versions) = (segment(1).unwrap_or("KEY"), [segment(3).unwrap_or("1"), "VERSION"]);
+    let wrapping_key = segment(1).unwrap_or("KEY");
+    let versions = [segment(3).unwrap_or("1"), "VERSION"];
     let mut paths = Vec::new();
     for route in ROUTES {
         let route = route.replace('+', wrapping_key);

@@ -305,11 +305,13 @@ mod tests {
         let mut allowed = 0;
         for seed in 0..25_u8 {
             let rule = |pair: &[u8]| {
-                let (pattern, capability) = (usize::from(pair[0]), usize::from(pair[1]));
+                let pattern = usize::from(pair[0]);
+                let capability = usize::from(pair[1]);
                 format!("{}={}", patterns[pattern % patterns.len()], capabilities[capability % capabilities.len()])
             };
             let policy = crypto::hash::sha256(&[seed]).chunks(2).take(6).map(rule).collect::<Vec<_>>().join(" ");
-            let (rules, engines) = (rules(&policy), engines());
+            let rules = rules(&policy);
+            let engines = engines();
             let decide =
                 compile(translate(&rules, &engines, PRINCIPAL, str::to_owned).statements.into_values().collect());
             for (engine, name) in engines.iter().flat_map(|engine| ["k", "k2", "x"].map(|name| (engine, name))) {

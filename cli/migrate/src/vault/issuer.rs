@@ -29,7 +29,8 @@ const GUIDE: &str = "docs/operate/pki.md#move-a-ca-from-vault";
 
 /// Plans the issuer of the mount at `path` in Vault, and returns whether it will exist. Only roles need one.
 pub(super) async fn plan(plan: &mut Plan<'_>, path: &str, mount: &Mount, has_roles: bool) -> Result<bool, Failure> {
-    let (migration, name) = (plan.migration, mount.certificate_issuer.clone());
+    let migration = plan.migration;
+    let name = mount.certificate_issuer.clone();
     let request = GetCertificateIssuerRequest { name: name.clone() };
     let existing = optional(migration.client.pki().get_issuer(request).await)?;
     let mut item = Item::new("pki-issuer", path, Action::Unchanged, "");
@@ -92,7 +93,8 @@ pub(super) async fn plan(plan: &mut Plan<'_>, path: &str, mount: &Mount, has_rol
                     `ca_chain` or `issuing_ca` with their certificate.";
         item.advise(Urgency::BeforeSwitch, text);
     }
-    (item.action, item.detail) = (Action::Update, format!("a new key, which the CA of `{parent}` in Vault certifies"));
+    item.action = Action::Update;
+    item.detail = format!("a new key, which the CA of `{parent}` in Vault certifies");
     let text = format!(
         "`apply` has Vault sign a new intermediate CA with a key that Chancery holds. If you have the key of Vault's \
          CA, import that first instead ({GUIDE})."
@@ -142,7 +144,9 @@ async fn plan_revocations(
     version: u32,
     chain: Chain,
 ) -> Result<(), Failure> {
-    let (migration, path, parent) = (plan.migration, item.path.clone(), mount.namespace.clone());
+    let migration = plan.migration;
+    let path = item.path.clone();
+    let parent = mount.namespace.clone();
     if migration.vault.list(&format!("{path}/keys")).await.is_ok_and(|keys| keys.len() > 1) {
         let text = "The mount has several CA keys, and only one is imported. Chancery serves no CRL or OCSP for the \
                     others, so keep the host name in their certificates pointing to Vault until those have expired.";

@@ -77,7 +77,10 @@ impl LoginPolicies {
             let text = section.statements.entry(namespace.to_owned()).or_default();
             match heading.and_then(|(_, rest)| rest.split_once(' ')) {
                 Some(_) if !section.path.is_empty() && self.homes.get(id).is_none_or(|home| home != namespace) => {}
-                Some((digest, path)) => (section.digest, section.path) = (digest.to_owned(), path.to_owned()),
+                Some((digest, path)) => {
+                    section.digest = digest.to_owned();
+                    section.path = path.to_owned();
+                }
                 None => text.extend([line, "\n"]),
             }
         }
@@ -94,7 +97,8 @@ impl LoginPolicies {
             let path = path.replace(char::is_control, " ");
             let heading = if id.is_empty() { String::new() } else { format!("{HEADING}{id} {digest} {path}\n") };
             for (namespace, text) in statements {
-                let (policies, text) = (namespaces.entry(namespace).or_default(), format!("{heading}{text}"));
+                let policies = namespaces.entry(namespace).or_default();
+                let text = format!("{heading}{text}");
                 if let Some(last) = policies.last_mut().filter(|last| last.text.len() + text.len() < POLICY_BYTES_MAX) {
                     last.text.extend(["\n", text.as_str()]);
                 } else {
@@ -128,7 +132,8 @@ mod tests {
     fn heading_in_the_namespace_of_the_login_wins() {
         let mut stored = LoginPolicies { homes: [("r".to_owned(), "b".to_owned())].into(), ..Default::default() };
         for namespace in ["a", "b", "c"] {
-            let (name, text) = (format!("{namespace}/policies/{NAME_PREFIX}1"), format!("{HEADING}r 0 {namespace}"));
+            let name = format!("{namespace}/policies/{NAME_PREFIX}1");
+            let text = format!("{HEADING}r 0 {namespace}");
             stored.add(namespace, Policy { name, text, ..Policy::default() });
         }
         assert_eq!(stored.sections["r"].path, "b");

@@ -38,7 +38,8 @@ struct Inventory<'a> {
 
 /// Adds the steps for the selected auth methods.
 pub(super) async fn plan(plan: &mut Plan<'_>) -> Result<(), Failure> {
-    let (migration, client) = (plan.migration, &plan.migration.client);
+    let migration = plan.migration;
+    let client = &plan.migration.client;
     if !migration.selection.includes("auth") {
         return Ok(());
     }
@@ -64,7 +65,8 @@ pub(super) async fn plan(plan: &mut Plan<'_>) -> Result<(), Failure> {
 }
 
 async fn plan_methods(plan: &mut Plan<'_>, roles: &[LoginRole]) -> Result<(), Failure> {
-    let (migration, vault) = (plan.migration, &plan.migration.vault);
+    let migration = plan.migration;
+    let vault = &plan.migration.vault;
     let methods = vault.read("sys/auth").await?.into_mounts();
     let inventory =
         Inventory { roles, identities: IdentityStore::read(vault).await?, tokens: read_tokens(vault).await };
@@ -214,7 +216,8 @@ async fn has_restricted_secret_id(vault: &Vault, path: &str, role: &LoginRole) -
 }
 
 async fn plan_method(plan: &mut Plan<'_>, name: &str, source: &Data, inventory: &Inventory<'_>) -> Result<(), Failure> {
-    let (migration, path) = (plan.migration, format!("auth/{name}"));
+    let migration = plan.migration;
+    let path = format!("auth/{name}");
     let mut names = migration.vault.list(&format!("{path}/role")).await?;
     names.retain(|name| migration.selection.includes(&format!("{path}/{name}")));
     if names.is_empty() {
@@ -238,10 +241,12 @@ async fn plan_method(plan: &mut Plan<'_>, name: &str, source: &Data, inventory: 
 }
 
 async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, inventory: &Inventory<'_>) -> Result<(), Failure> {
-    let (vault, path) = (&plan.migration.vault, format!("{}/role/{name}", method.path));
+    let vault = &plan.migration.vault;
+    let path = format!("{}/role/{name}", method.path);
     let source = vault.read(&path).await?;
     let mut item = Item::new("login-role", &format!("{}/{name}", method.path), Action::Unchanged, "");
-    let (mut role, mut is_restricted) = (to_login_role(method, name, &source), false);
+    let mut role = to_login_role(method, name, &source);
+    let mut is_restricted = false;
     if let Ok(role) = &mut role {
         role.name = role_name(&role.auth_path, name);
         let id = short_name(&role.name);
@@ -295,7 +300,8 @@ async fn add_login(
     accessors: Vec<String>,
     inventory: &Inventory<'_>,
 ) {
-    let (migration, path) = (plan.migration, item.path.clone());
+    let migration = plan.migration;
+    let path = item.path.clone();
     let (mut role, access) = match login {
         Ok(login) => login,
         Err(reason) => return plan.note(Item::skipped("login-role", &path, &reason)),
@@ -317,7 +323,9 @@ async fn add_login(
         item.warnings.clear();
         item.advice.clear();
     } else {
-        let (trust, namespace, id) = (migration.client.trust_document(), &migration.namespace, short_name(&role.name));
+        let trust = migration.client.trust_document();
+        let namespace = &migration.namespace;
+        let id = short_name(&role.name);
         role.spiffe_id = format!("spiffe://{}/ns/{namespace}/login/{id}", trust.statement().trust_domain);
         role.namespace = format!("namespaces/{namespace}");
     }
@@ -358,7 +366,8 @@ async fn add_login(
 
 /// Declares a login role, unless it was changed or deleted here.
 fn declare(plan: &mut Plan<'_>, mut item: Item, login: Login) {
-    let (current, stored) = (login.current.as_ref(), plan.login_policies.sections.get(short_name(&login.role.name)));
+    let current = login.current.as_ref();
+    let stored = plan.login_policies.sections.get(short_name(&login.role.name));
     let is_changed_here = match (current, stored) {
         (Some(current), Some(stored)) => digest(current, &stored.statements) != stored.digest,
         (current, stored) => current.is_some() || stored.is_some(),

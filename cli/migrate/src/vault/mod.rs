@@ -195,7 +195,8 @@ async fn preview(migration: &Migration, context: &Context) -> Result<Report, Fai
 }
 
 async fn apply(migration: &Migration, is_confirmed: bool, context: &Context) -> Result<Report, Failure> {
-    let (mut plan, mut connection) = (Plan::build(migration).await?, Connection::new(&migration.client, context));
+    let mut plan = Plan::build(migration).await?;
+    let mut connection = Connection::new(&migration.client, context);
     let requests = plan.validate(&mut connection).await?;
     let readers = exposure::check(&plan).await?;
     if !readers.is_empty() {

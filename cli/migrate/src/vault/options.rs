@@ -22,7 +22,8 @@ pub(super) async fn copy(
 ) -> Result<(), Failure> {
     mount.description = source.text("description").replace(char::is_control, " ");
     mount.description.truncate(mount.description.floor_char_boundary(MOUNT_DESCRIPTION_BYTES_MAX));
-    let (vault, mut entry) = (&migration.vault, source.0.as_object().cloned().unwrap_or_default());
+    let vault = &migration.vault;
+    let mut entry = source.0.as_object().cloned().unwrap_or_default();
     let tuning = Data(entry.remove("config").unwrap_or_default());
     entry.retain(|name, _| !name.starts_with("running_"));
     entry.sort_keys();
@@ -41,7 +42,8 @@ pub(super) async fn copy(
             paths.extend(ids.iter().map(|id| format!("{kind}/{id}")));
         }
     } else {
-        (mount.default_ttl, mount.max_ttl) = (tuning.duration("default_lease_ttl"), tuning.duration("max_lease_ttl"));
+        mount.default_ttl = tuning.duration("default_lease_ttl");
+        mount.max_ttl = tuning.duration("max_lease_ttl");
     }
     for path in paths {
         let has_room = mount.vault_options.values().map(String::len).sum::<usize>() < OPTIONS_BYTES_MAX;

@@ -29,7 +29,8 @@ pub(super) async fn plan(
     mount: &Mount,
     is_selected: bool,
 ) -> Result<(), Failure> {
-    let (migration, path) = (plan.migration, engine.path.clone());
+    let migration = plan.migration;
+    let path = engine.path.clone();
     let request = ListCertificateProfilesRequest { parent: mount.namespace.clone(), ..Default::default() };
     let profiles = optional(fetch_all(request, &migration.client.pki()).await)?.unwrap_or_default();
     let own = profiles.iter().filter(|it| it.issuer == mount.certificate_issuer && !it.vault_name.is_empty());

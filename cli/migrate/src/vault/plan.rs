@@ -211,7 +211,8 @@ impl Plan<'_> {
         let mut mounts = BTreeMap::new();
         for SourceRole { mount, path, name, .. } in &self.roles {
             let step = self.steps.iter().find(|it| it.item.path == *path && !it.documents.is_empty());
-            let (moved, hash) = (moved_roles(mount), short_hash(name));
+            let moved = moved_roles(mount);
+            let hash = short_hash(name);
             if let Some(step) = step.filter(|_| !moved.contains(&hash)) {
                 mounts.entry(mount.path.clone()).or_insert_with(|| (step.source(), moved)).1.push(hash);
             }
@@ -245,14 +246,17 @@ impl Plan<'_> {
             let Some(step) = self.steps.get_mut(index) else { continue };
             let message = error.message().trim_start_matches(&format!("{}: ", step.source()));
             step.item.fail(&Failure::new(error.exit(), message));
-            (step.documents, step.new_key, step.work) = (Vec::new(), None, None);
+            step.documents = Vec::new();
+            step.new_key = None;
+            step.work = None;
         }
         Ok(())
     }
 
     fn set_actions(&mut self, changes: &[Change], requires_approval: bool) {
         for step in &mut self.steps {
-            let (source, kind) = (step.source(), step.documents.first().map(|document| document.kind));
+            let source = step.source();
+            let kind = step.documents.first().map(|document| document.kind);
             let own: Vec<&Change> = changes.iter().filter(|change| change.file == source).collect();
             if own.iter().any(|change| change.operation == Operation::Create && Some(change.kind.as_str()) == kind) {
                 step.item.action = Action::Create;
@@ -285,7 +289,8 @@ pub(super) fn add_request(
     request: &impl prost::Message,
     file: String,
 ) {
-    let (step, kind) = (plan.steps.len(), action.name().to_owned());
+    let step = plan.steps.len();
+    let kind = action.name().to_owned();
     plan.changes.push(Change { step, operation: Operation::Call, kind, name: String::new(), file, diff: Vec::new() });
     plan.steps.push(manifest::Step { action, request: request.encode_to_vec() });
 }
@@ -310,7 +315,8 @@ pub(super) async fn execute(connection: &Connection, requests: &manifest::Plan) 
 
 /// Repeats a call until its first approval is signed. That of an import covers bytes that only this process has.
 pub(super) async fn when_approved<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Failure> {
-    let (mut announced, mut first) = (None, None);
+    let mut announced = None;
+    let mut first = None;
     loop {
         let error = match call().await {
             Ok(reply) => return Ok(reply),

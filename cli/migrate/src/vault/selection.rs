@@ -49,7 +49,8 @@ impl Selection {
     /// Fails if an argument that `applies` accepts matched nothing. A misspelled `--exclude` would otherwise move the
     /// key that it was meant to protect.
     pub(super) fn check_all_matched(&self, applies: impl Fn(&str) -> bool) -> Result<(), Failure> {
-        let (SelectionArgs { paths, exclude, .. }, seen) = (&self.args, self.seen.borrow());
+        let SelectionArgs { paths, exclude, .. } = &self.args;
+        let seen = self.seen.borrow();
         let is_unmatched = |named: &&String| applies(named) && !seen.iter().any(|path| is_within(path, named));
         match paths.iter().chain(exclude).find(is_unmatched) {
             None => Ok(()),

@@ -87,7 +87,8 @@ enum Verdict {
 
 /// Reads the logs, of which `-` is standard input, and prints the prediction. Fails if a caller cannot switch.
 pub(super) async fn verify(migration: &Migration, files: &[PathBuf], context: &Context) -> Result<(), Failure> {
-    let (mut log, mut prediction) = (prepare(migration).await?, Prediction::new(migration).await?);
+    let mut log = prepare(migration).await?;
+    let mut prediction = Prediction::new(migration).await?;
     for file in files {
         let unreadable = |error: std::io::Error| Failure::from_file_error("read", file, &error);
         let input: Box<dyn AsyncRead + Unpin> = if file == Path::new("-") {
@@ -95,8 +96,10 @@ pub(super) async fn verify(migration: &Migration, files: &[PathBuf], context: &C
         } else {
             Box::new(tokio::fs::File::open(file).await.map_err(unreadable)?)
         };
-        let (mut input, mut line) = (BufReader::with_capacity(1 << 20, input), Vec::new());
-        let (responses_before, unreadable_before) = (log.responses, log.unreadable);
+        let mut input = BufReader::with_capacity(1 << 20, input);
+        let mut line = Vec::new();
+        let responses_before = log.responses;
+        let unreadable_before = log.unreadable;
         while (&mut input).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await.map_err(unreadable)? > 0 {
             log.read_line(&line);
             line.clear();
@@ -126,7 +129,9 @@ pub(super) async fn verify(migration: &Migration, files: &[PathBuf], context: &C
 
 /// Reads from Vault what is needed to understand its log.
 async fn prepare(migration: &Migration) -> Result<AuditLog, Failure> {
-    let (vault, root, mut log) = (&migration.vault, migration.vault.in_namespace(""), AuditLog::default());
+    let vault = &migration.vault;
+    let root = migration.vault.in_namespace("");
+    let mut log = AuditLog::default();
     log.namespace.clone_from(&vault.namespace);
     for mount in vault.read("sys/auth").await?.into_mounts().into_keys() {
         let roles = vault.list(&format!("auth/{mount}/role")).await.ok();
@@ -149,7 +154,8 @@ async fn prepare(migration: &Migration) -> Result<AuditLog, Failure> {
 
 impl Prediction {
     async fn new(migration: &Migration) -> Result<Self, Failure> {
-        let (client, mut prediction) = (&migration.client, Self::default());
+        let client = &migration.client;
+        let mut prediction = Self::default();
         let roles = fetch_all(ListLoginRolesRequest::default(), &client.login_roles()).await?;
         prediction.principals.extend(roles.into_iter().map(|role| ((role.auth_path, role.name), role.spiffe_id)));
         // An admin's token replaces a root token.

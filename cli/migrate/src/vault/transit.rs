@@ -77,8 +77,10 @@ pub(super) async fn plan(
     is_selected: bool,
 ) -> Result<(), Failure> {
     let migration = plan.migration;
-    let (local_mount, parent) = (migration.local_path(&engine.path), format!("namespaces/{}", engine.namespace));
-    let (label, keys) = (unique_name(&local_mount), list_keys(&migration.client, &parent).await?);
+    let local_mount = migration.local_path(&engine.path);
+    let parent = format!("namespaces/{}", engine.namespace);
+    let label = unique_name(&local_mount);
+    let keys = list_keys(&migration.client, &parent).await?;
     let by_vault_name: BTreeMap<&str, &Key> = keys
         .iter()
         .filter_map(|key| Some((key.vault_name.strip_prefix(&local_mount)?.strip_prefix('/')?, key)))
@@ -95,7 +97,8 @@ pub(super) async fn plan(
     let by_id: BTreeMap<&str, &Key> = keys.iter().map(|key| (short_name(&key.name), key)).collect();
     let mut names = migration.vault.list(&format!("{}/keys", engine.path)).await?;
     for (name, source) in read_keys(migration, &engine.path, &names).await {
-        let (path, existing) = (format!("{}/{name}", engine.path), by_vault_name.get(name.as_str()).copied());
+        let path = format!("{}/{name}", engine.path);
+        let existing = by_vault_name.get(name.as_str()).copied();
         let plain = native_name(&name);
         let hashed = format!("{plain}-{}", short_hash(&format!("{local_mount}/{name}")));
         let resource = |id: &str| format!("{parent}/keys/{id}");
@@ -147,7 +150,8 @@ pub(super) async fn plan(
 
 /// Disables a namespace's wrapping key, so that recorded imports cannot be replayed. Returns an item if that fails.
 pub(super) async fn disable_wrapping_key(client: &Client, namespace: &NamespaceName) -> Option<Item> {
-    let (keys, parent) = (client.keys(), format!("namespaces/{namespace}"));
+    let keys = client.keys();
+    let parent = format!("namespaces/{namespace}");
     let result = match find_wrapping_key(client, &parent).await {
         Ok((_, Some(key))) if key.enabled && key.algorithm() == WRAPPING_ALGORITHM => keys
             .disable(DisableKeyRequest { name: key.name, ..Default::default() })
@@ -332,14 +336,16 @@ fn plan_key<'a>(
     parent: &str,
     target: &str,
 ) -> Result<Step<'a>, Failure> {
-    let (latest, settings) = (source.latest_version(), source.settings());
+    let latest = source.latest_version();
+    let settings = source.settings();
     let mut item = Item::new("key", &source.path(), Action::Create, "");
     item.target = target.to_owned();
     if let Some(key) = existing {
         source.check_is_source_of(key)?;
         if !key.rotation_paused {
             source.check_not_ahead_of(key)?;
-            (item.action, item.detail) = (Action::Unchanged, "finished, so it no longer follows Vault".to_owned());
+            item.action = Action::Unchanged;
+            item.detail = "finished, so it no longer follows Vault".to_owned();
             let key = key.clone();
             let compare =
                 async move { compare_versions(&migration.client, &key, &source.read_backup(migration).await?).await };
@@ -394,7 +400,8 @@ async fn move_key(
     mut key: Option<Key>,
     create: CreateKeyRequest,
 ) -> Result<(), Failure> {
-    let (client, keys) = (&migration.client, migration.client.keys());
+    let client = &migration.client;
+    let keys = migration.client.keys();
     if !source.is_exportable() {
         // The change in Vault is permanent, so first make sure that the key can be imported.
         wrapping_key(client, &create.parent).await?;
@@ -440,10 +447,12 @@ async fn wrap(client: &Client, parent: &str, versions: &[ImportedVersion]) -> Re
 /// Returns the name of a namespace's wrapping key, after creating or enabling it.
 async fn wrapping_key(client: &Client, parent: &str) -> Result<String, Failure> {
     let (key_id, key) = find_wrapping_key(client, parent).await?;
-    let (keys, name) = (client.keys(), format!("{parent}/keys/{key_id}"));
+    let keys = client.keys();
+    let name = format!("{parent}/keys/{key_id}");
     match key {
         None => {
-            let (parent, algorithm) = (parent.to_owned(), WRAPPING_ALGORITHM.into());
+            let parent = parent.to_owned();
+            let algorithm = WRAPPING_ALGORITHM.into();
             let description = "Protects keys in transit during `chancery migrate vault apply`".to_owned();
             let request = CreateKeyRequest { parent, key_id, algorithm, description, ..Default::default() };
             when_approved(|| keys.create(request.clone())).await?;
@@ -463,7 +472,8 @@ async fn wrapping_key(client: &Client, parent: &str) -> Result<String, Failure> 
 /// Returns the short name of a namespace's wrapping key, and the key if it exists. A destroyed key keeps its name, so
 /// its successor has a number.
 async fn find_wrapping_key(client: &Client, parent: &str) -> Result<(String, Option<Key>), Failure> {
-    let (mut key_id, mut number) = (WRAPPING_KEY.to_owned(), 1_u32);
+    let mut key_id = WRAPPING_KEY.to_owned();
+    let mut number = 1_u32;
     loop {
         let key = optional(client.keys().get(GetKeyRequest { name: format!("{parent}/keys/{key_id}") }).await)?;
         if key.as_ref().is_none_or(|key| key.scheduled_destroy_time.is_none() && key.destroy_time.is_none()) {

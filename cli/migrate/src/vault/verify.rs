@@ -98,7 +98,8 @@ async fn resume_rotation(connection: &Connection, items: &[Item], is_dry_run: bo
     for chunk in keys.chunks(PLAN_KEYS_MAX) {
         let mut requests = manifest::Plan::default();
         for item in chunk {
-            let (name, update_mask) = (item.target.clone(), mask(&["rotation_paused"]));
+            let name = item.target.clone();
+            let update_mask = mask(&["rotation_paused"]);
             let request = UpdateKeyRequest { name, update_mask, ..Default::default() };
             add_request(&mut requests, types::Action::UpdateKey, &request, item.path.clone());
         }
@@ -113,7 +114,8 @@ async fn resume_rotation(connection: &Connection, items: &[Item], is_dry_run: bo
 
 /// Returns what to do with a key whose material Vault still has.
 fn advice_after_finish(key: &SourceKey) -> Vec<&'static str> {
-    let (is_convergent, algorithm) = (key.derivation == Derivation::Convergent, key.algorithm);
+    let is_convergent = key.derivation == Derivation::Convergent;
+    let algorithm = key.algorithm;
     let advice = [
         (
             is_convergent,
@@ -148,7 +150,9 @@ fn advice_after_finish(key: &SourceKey) -> Vec<&'static str> {
 /// Returns the selected keys in Vault, and an item for each selected key that exists only here.
 async fn find_pairs(migration: &Migration) -> Result<(Vec<Pair>, Vec<Item>), Failure> {
     let mounts = migration.client.mounts().list(ListMountsRequest::default()).await?.mounts;
-    let (mut pairs, mut local_only, mut without_keys) = (Vec::new(), Vec::new(), vec!["auth".to_owned()]);
+    let mut pairs = Vec::new();
+    let mut local_only = Vec::new();
+    let mut without_keys = vec!["auth".to_owned()];
     for (path, mount) in migration.vault.read("sys/mounts").await?.into_mounts() {
         let is_selected = migration.selection.includes(&path);
         if mount.text("type") != "transit" {
@@ -221,7 +225,8 @@ impl Pair {
         let source = self.source.as_ref().map_err(|failure| Failure::new(failure.exit(), failure.message()))?;
         let key = self.key.as_ref().ok_or_else(|| mismatch("the key has not been imported: run `apply`"))?;
         source.check_is_source_of(key)?;
-        let (latest, changed) = (source.latest_version(), source.changed_settings(key));
+        let latest = source.latest_version();
+        let changed = source.changed_settings(key);
         let advice = if key.rotation_paused && latest >= key.primary_version { ": run `apply`" } else { "" };
         if latest != key.primary_version {
             return Err(mismatch(&format!(
@@ -267,8 +272,9 @@ impl Probe<'_> {
     }
 
     async fn check_ciphertexts(&self) -> Result<(), Failure> {
-        let (crypto, name, plaintext) =
-            (self.migration.client.crypto(), &self.key.name, STANDARD.encode(&self.message));
+        let crypto = self.migration.client.crypto();
+        let name = &self.key.name;
+        let plaintext = STANDARD.encode(&self.message);
         let context = || (!self.context.is_empty()).then(|| (CONTEXT_KEY.to_owned(), STANDARD.encode(&self.context)));
         let theirs = self.call("encrypt", json!({"plaintext": plaintext, "key_version": self.version})).await?;
         let theirs = theirs.text("ciphertext").as_bytes();
@@ -303,8 +309,11 @@ impl Probe<'_> {
     }
 
     async fn check_signatures(&self) -> Result<(), Failure> {
-        let (crypto, input) = (self.migration.client.crypto(), STANDARD.encode(&self.message));
-        let (name, version, message) = (self.key.name.clone(), self.version, self.message.clone());
+        let crypto = self.migration.client.crypto();
+        let input = STANDARD.encode(&self.message);
+        let name = self.key.name.clone();
+        let version = self.version;
+        let message = self.message.clone();
         let mut options = SignatureOptions { derivation_context: self.context.clone(), ..Default::default() };
         if self.source.algorithm != Algorithm::VaultEd25519 {
             // Vault's default for every curve and size.
@@ -323,7 +332,9 @@ impl Probe<'_> {
 
     /// An HMAC is deterministic, so equal values prove both directions.
     async fn check_hmacs(&self) -> Result<(), Failure> {
-        let (name, version, message) = (self.key.name.clone(), self.version, self.message.clone());
+        let name = self.key.name.clone();
+        let version = self.version;
+        let message = self.message.clone();
         let theirs = self.call("hmac", json!({"input": STANDARD.encode(&message), "key_version": version})).await?;
         let mut request = GenerateMacRequest { name, version, message, ..Default::default() };
         request.set_hash_function(HashFunction::Sha256);

@@ -123,7 +123,8 @@ pub(crate) async fn run(command: SvidCommand, context: &Context) -> Result<(), F
 }
 
 async fn token(args: &TokenArgs, context: &Context) -> Result<(), Failure> {
-    let (socket, id) = (socket_path(&args.socket)?, args.id.as_ref().map(SpiffeId::to_string));
+    let socket = socket_path(&args.socket)?;
+    let id = args.id.as_ref().map(SpiffeId::to_string);
     // The first SVID is the default identity.
     let first = fetch_jwt(&socket, &args.audience, id.as_deref()).await?.into_iter().next();
     let svid = first.ok_or_else(|| Failure::new(Exit::NotFound, "this process has no matching identity"))?;

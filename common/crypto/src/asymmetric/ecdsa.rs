@@ -199,7 +199,8 @@ mod tests {
 
     #[test]
     fn signing_needs_a_valid_scalar_on_the_named_curve() {
-        let (curves, input) = ([&P256, &P384, &P521], SignatureInput::Message(b"message"));
+        let curves = [&P256, &P384, &P521];
+        let input = SignatureInput::Message(b"message");
         for curve in curves {
             let pair = curve.generate().expect("generates");
             let private = pair.private.expose();
@@ -222,7 +223,8 @@ mod tests {
     #[test]
     fn matches_nist_vectors() {
         for (scheme, message, [x, y, r, s], passes) in SIG_VER {
-            let (key, message) = (key(scheme, x, y), bytes(message));
+            let key = key(scheme, x, y);
+            let message = bytes(message);
             let signature = value(0x30, &[integer(r), integer(s)].concat());
             let result = scheme.verify(&key, SignatureInput::Message(&message), &signature);
             assert_eq!(result.is_ok(), passes, "{scheme:?} {r}");

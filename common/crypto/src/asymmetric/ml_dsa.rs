@@ -106,7 +106,8 @@ mod tests {
         let pair = parameters.generate().expect("generates");
         let stored = pair.private.expose();
         assert_eq!((stored.len(), pair.public.len()), (54, parameters.spki_bytes()));
-        let (version_and_algorithm, seed) = (&stored[2..18], &stored[22..]);
+        let version_and_algorithm = &stored[2..18];
+        let seed = &stored[22..];
         let expanded = parameters.parse(stored).expect("parses").private_key().as_raw_bytes().expect("encodes");
         let expanded = long_value(4, expanded.as_ref());
         let import = |key: &[u8]| {

@@ -357,7 +357,8 @@ mod tests {
     #[test]
     fn each_scheme_accepts_only_valid_signatures() {
         for (kind, scheme) in SCHEMES {
-            let (pair, other) = (kind.generate().expect("generates"), kind.generate().expect("generates"));
+            let pair = kind.generate().expect("generates");
+            let other = kind.generate().expect("generates");
             let signature = scheme.sign(pair.private.expose(), SignatureInput::Message(b"message")).expect("signs");
             let verify = |public: &[u8], message: &[u8], signature: &[u8]| {
                 scheme.verify(public, SignatureInput::Message(message), signature)

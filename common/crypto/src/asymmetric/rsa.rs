@@ -348,15 +348,16 @@ mod tests {
     fn matches_nist_vectors() {
         let bytes = |text: &str| hex::decode(text).expect("hex");
         for (scheme, key, message, signature) in SIG_GEN {
-            let (key, message) = (bytes(&key.concat()), bytes(message));
+            let key = bytes(&key.concat());
+            let message = bytes(message);
             assert_eq!(scheme.verify(&key, SignatureInput::Message(&message), &bytes(signature)), Ok(()), "{scheme:?}");
         }
     }
 
     #[test]
     fn oaep_requires_matching_key_and_label() {
-        let (pair, other) =
-            (generate(KeySize::Rsa2048).expect("generates"), generate(KeySize::Rsa2048).expect("generates"));
+        let pair = generate(KeySize::Rsa2048).expect("generates");
+        let other = generate(KeySize::Rsa2048).expect("generates");
         let ciphertext = oaep_encrypt(&pair.public, b"label", b"secret").expect("encrypts");
         assert_eq!(ciphertext.len(), 256);
         assert_eq!(oaep_decrypt(pair.private.expose(), b"label", &ciphertext).expect("opens").expose(), b"secret");

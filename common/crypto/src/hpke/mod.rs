@@ -83,7 +83,8 @@ fn labeled_expand<const N: usize>(
 
 /// Like [`crate::mac::hmac_sha256`], but the message and the output are zeroized on drop.
 fn hmac_sha256(key: &[u8], parts: &[&[u8]]) -> Result<Secret<32>, VerificationError> {
-    let (key, message) = (hmac::Key::new(hmac::HMAC_SHA256, key), Zeroizing::new(parts.concat()));
+    let key = hmac::Key::new(hmac::HMAC_SHA256, key);
+    let message = Zeroizing::new(parts.concat());
     let mut digest = Secret::<32>::zeroed();
     hmac::sign_to_buffer(&key, &message, digest.expose_mut()).map_err(|_| VerificationError)?;
     Ok(digest)

@@ -76,7 +76,8 @@ mod tests {
 
         let sealed = seal(&public, b"info", b"secret").expect("seals");
         let (enc, ciphertext) = sealed.split_at(PUBLIC_KEY_BYTES);
-        let (enc, private) = (EncapsulatedSecret(enc.to_vec()), private.expose().to_vec().into());
+        let enc = EncapsulatedSecret(enc.to_vec());
+        let private = private.expose().to_vec().into();
         assert_eq!(RUSTLS.open(&enc, b"info", b"", ciphertext, &private).expect("opens"), b"secret");
         assert_ne!(sealed, seal(&public, b"info", b"secret").expect("seals"), "the ephemeral key must be new");
     }

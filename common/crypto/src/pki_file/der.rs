@@ -100,7 +100,8 @@ pub(super) fn sec1_to_pkcs8(key: &[u8]) -> Option<SecretBytes> {
 /// Returns the PKCS#1 or SEC1 key inside a PKCS#8 key, or `None` for an algorithm that has neither form.
 pub(super) fn unwrap_pkcs8(key: &[u8]) -> Option<SecretBytes> {
     let members = fields(key)?;
-    let (algorithm, inner) = (members.get(1)?, members.get(2)?.content);
+    let algorithm = members.get(1)?;
+    let inner = members.get(2)?.content;
     if algorithm.encoded == RSA_ENCRYPTION {
         return Some(SecretBytes::from_vec(inner.to_vec()));
     }

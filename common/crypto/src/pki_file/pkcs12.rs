@@ -98,7 +98,8 @@ fn encrypt(password: &str, file_salt: &[u8], part: &[u8], plain: &[u8]) -> Resul
         .and_then(|cipher| cipher.less_safe_encrypt(&mut *buffer, EncryptionContext::Iv128(iv.into())))
         .map_err(|_| LengthError)?;
     let parameters = sequence(&[&value(OCTET_STRING, &salt), ITERATION_COUNT, &sequence(&[HMAC_SHA_256, NULL])]);
-    let (kdf, cipher) = (sequence(&[&pkcs(PBKDF2), &parameters]), sequence(&[AES_256_CBC, &value(OCTET_STRING, &iv)]));
+    let kdf = sequence(&[&pkcs(PBKDF2), &parameters]);
+    let cipher = sequence(&[AES_256_CBC, &value(OCTET_STRING, &iv)]);
     Ok((sequence(&[&pkcs(PBES2), &sequence(&[&kdf, &cipher])]), buffer.to_vec()))
 }
 

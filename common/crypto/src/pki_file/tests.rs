@@ -67,7 +67,8 @@ fn unusable_private_keys_have_specific_errors() {
 
 #[test]
 fn request_is_extracted_from_mixed_file() {
-    let (key, request) = (text("rsa2048.key"), text("rsa2048.csr"));
+    let key = text("rsa2048.key");
+    let request = text("rsa2048.csr");
     let der = fixture("rsa2048-csr.der");
     for file in [
         format!("{key}{request}").into_bytes(),

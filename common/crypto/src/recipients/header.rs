@@ -47,7 +47,8 @@ pub(super) fn encode(recipients: &[Recipient], file_key: &FileKey) -> io::Result
 
 /// Reads exactly the header, unwraps the file key and verifies the MAC.
 pub(super) fn read_file_key(input: &mut dyn BufRead, identities: &[Identity]) -> Result<FileKey, AgeDecryptError> {
-    let (mut input, mut bytes) = (input.take(HEADER_BYTES_MAX), Vec::new());
+    let mut input = input.take(HEADER_BYTES_MAX);
+    let mut bytes = Vec::new();
     loop {
         let line_start = bytes.len();
         if input.read_until(b'\n', &mut bytes)? == 0 || bytes.get(line_start..line_start + 3) == Some(b"---") {
@@ -72,7 +73,9 @@ fn parse(text: &str) -> Option<Header<'_>> {
     if lines.next()? != VERSION {
         return None;
     }
-    let (mut hybrid_stanzas, mut x25519_stanzas, mut types) = (Vec::new(), Vec::new(), Vec::new());
+    let mut hybrid_stanzas = Vec::new();
+    let mut x25519_stanzas = Vec::new();
+    let mut types = Vec::new();
     while let Some(line) = lines.next() {
         let arguments: Vec<&str> = line.strip_prefix("-> ")?.split(' ').collect();
         if !arguments.iter().all(|word| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic())) {
@@ -115,7 +118,8 @@ fn wrap(recipient: &Recipient, file_key: &FileKey) -> Result<String, Verificatio
             ("mlkem768x25519", enc, context.seal(Vec::new(), &[], file_key.expose())?)
         }
         Recipient::X25519(public) => {
-            let (ephemeral, mut body) = (entropy::secret(), Vec::new());
+            let ephemeral = entropy::secret();
+            let mut body = Vec::new();
             let enc = x25519::public_key(&ephemeral)?;
             let key = x25519_wrapping_key(&x25519::agree(&ephemeral, public)?, &enc, public);
             key.seal_into(SINGLE_USE_NONCE, &[], file_key.expose(), &mut body).map_err(|_| VerificationError)?;

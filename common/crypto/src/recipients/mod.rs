@@ -194,7 +194,8 @@ pub fn encrypt<W: Write>(recipients: &[Recipient], mut out: W) -> io::Result<Enc
         return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("expected 1 to {RECIPIENTS_MAX} recipients")));
     }
     check_same_type(recipients).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-    let (file_key, nonce) = (entropy::secret(), entropy::array());
+    let file_key = entropy::secret();
+    let nonce = entropy::array();
     out.write_all(header::encode(recipients, &file_key)?.as_bytes())?;
     out.write_all(&nonce)?;
     Ok(EncryptingWriter::new(payload_key(&file_key, &nonce), out))

@@ -147,11 +147,13 @@ fn age_tool_decrypts_our_files_and_encrypts_to_our_keys() {
 /// Each header has a valid MAC, so only its syntax decides.
 #[test]
 fn unknown_stanzas_are_skipped_and_malformed_ones_refused() {
-    let (identity, file_key) = (Identity::generate(), entropy::secret());
+    let identity = Identity::generate();
+    let file_key = entropy::secret();
     let valid = header::encode(&[identity.recipient()], &file_key).expect("encodes");
-    let (start, mac_key) =
-        (valid.split_once("---").expect("has a MAC").0, hkdf_sha256(file_key.expose(), &[], b"header"));
-    let (key, full_line) = (Base64::encode_string(&[9; 32]), "A".repeat(64));
+    let start = valid.split_once("---").expect("has a MAC").0;
+    let mac_key = hkdf_sha256(file_key.expose(), &[], b"header");
+    let key = Base64::encode_string(&[9; 32]);
+    let full_line = "A".repeat(64);
     let enc = Base64::encode_string(&[9; xwing::ENC_BYTES]);
     for (stanza, is_valid) in [
         ("-> other a b\nAAAA\n".to_owned(), true),
@@ -193,7 +195,8 @@ fn modified_header_and_small_order_points_are_refused() {
     }
     assert!(encrypt(&[Recipient::X25519([0; 32])], Vec::new()).is_err());
     assert!(encrypt(&[Recipient::Hybrid(Box::new([0; xwing::PUBLIC_KEY_BYTES]))], Vec::new()).is_err());
-    let (zero, enc) = (Base64::encode_string(&[0; 32]), Base64::encode_string(&[0; xwing::ENC_BYTES]));
+    let zero = Base64::encode_string(&[0; 32]);
+    let enc = Base64::encode_string(&[0; xwing::ENC_BYTES]);
     let header =
         format!("age-encryption.org/v1\n-> X25519 {zero}\n{zero}\n-> mlkem768x25519 {enc}\n{zero}\n--- {zero}\n");
     for generate in GENERATORS {

@@ -229,7 +229,8 @@ impl CredentialsDir {
     /// # Errors
     /// Fails if the document is from another cluster, or if this directory has pinned that key before and replaced it.
     pub fn check_pin(&self, profile: &Profile, document: &TrustDocument) -> Result<(), TrustError> {
-        let (found, expected) = (document.statement().cluster_id, profile.cluster_id);
+        let found = document.statement().cluster_id;
+        let expected = profile.cluster_id;
         if found != expected {
             return Err(TrustError::WrongClusterId { found, expected });
         }
@@ -251,7 +252,8 @@ impl CredentialsDir {
     /// file cannot be written.
     pub fn set_pin(&self, profile: &Profile, document: &TrustDocument) -> Result<Profile, TrustError> {
         self.check_pin(profile, document)?;
-        let (cache, cluster_key_hash) = (self.trust_cache(), ca::spki_hash(&document.wire().cluster_spki));
+        let cache = self.trust_cache();
+        let cluster_key_hash = ca::spki_hash(&document.wire().cluster_spki);
         if cluster_key_hash != profile.cluster_key_hash {
             self.add_replaced_pin(profile.cluster_key_hash)?;
         }
@@ -295,7 +297,9 @@ impl CredentialsDir {
     }
 
     fn add_replaced_pin(&self, key: SpkiHash) -> Result<(), FileError> {
-        let (path, key, mut pins) = (self.0.join(REPLACED_PINS_FILE), key.to_hex(), self.replaced_pins()?);
+        let path = self.0.join(REPLACED_PINS_FILE);
+        let key = key.to_hex();
+        let mut pins = self.replaced_pins()?;
         pins.retain(|pin| *pin != key);
         pins.push(key);
         let pins = pins.split_off(pins.len().saturating_sub(PREVIOUS_KEY_SETS_MAX));

@@ -71,7 +71,8 @@ impl Identity {
     /// # Errors
     /// Fails if the certificate cannot be created.
     pub fn from_ssh_agent(key: SshAgentKey, common_name: &str, now: Time) -> Result<Self, TlsIdentityError> {
-        let (not_before, not_after) = (now.before(BACKDATE), now.after(VALIDITY));
+        let not_before = now.before(BACKDATE);
+        let not_after = now.after(VALIDITY);
         let der = ca::certificate_for_key(key.point(), &P256Signer::generate(), common_name, not_before, not_after)?;
         let spki = ca::spki_hash(&crypto::sign::p256_spki(key.point()));
         let certified_key = build_certified_key(Arc::new(HandshakeKey::SshAgent(key)), spki, vec![der])?;

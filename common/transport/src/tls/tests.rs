@@ -56,7 +56,8 @@ fn pins(keys: &[&Identity]) -> PinSet {
 
 #[tokio::test]
 async fn pinned_peers_authenticate_each_other() {
-    let (server, client) = (identity("nodes/1"), identity("nodes/2"));
+    let server = identity("nodes/1");
+    let client = identity("nodes/2");
     let outcome = handshake(
         CertificateSlot::new(&server),
         PinnedClientVerifier::new(pins(&[&client])),
@@ -91,7 +92,8 @@ async fn handshake_of_a_canceled_call_does_not_fail_a_later_call() {
 
 #[tokio::test]
 async fn unpinned_server_fails_with_untrusted_key() {
-    let (server, client) = (identity("nodes/1"), identity("operators/root"));
+    let server = identity("nodes/1");
+    let client = identity("operators/root");
     let outcome = handshake(
         CertificateSlot::new(&server),
         AnyKeyClientVerifier::required(),
@@ -105,7 +107,8 @@ async fn unpinned_server_fails_with_untrusted_key() {
 
 #[tokio::test]
 async fn peer_port_rejects_removed_nodes() {
-    let (server, client) = (identity("nodes/1"), identity("nodes/2"));
+    let server = identity("nodes/1");
+    let client = identity("nodes/2");
     let node_pins = pins(&[&client]);
     let handshake_with_pins = |node_pins: PinSet| {
         handshake(
@@ -124,7 +127,8 @@ async fn peer_port_rejects_removed_nodes() {
 
 #[tokio::test]
 async fn api_port_accepts_any_client_key() {
-    let (server, client) = (identity("nodes/1"), identity("unknown"));
+    let server = identity("nodes/1");
+    let client = identity("unknown");
     let recorder = DangerousRecordingVerifier::new();
     let outcome = handshake(
         CertificateSlot::new(&server),
@@ -140,7 +144,9 @@ async fn api_port_accepts_any_client_key() {
 #[tokio::test]
 async fn certificate_without_its_private_key_is_rejected() {
     // The attacker has the victim's certificate but signs with a different key.
-    let (server, victim, thief) = (identity("nodes/1"), identity("operators/root"), identity("thief"));
+    let server = identity("nodes/1");
+    let victim = identity("operators/root");
+    let thief = identity("thief");
     let mut stolen = (*victim.certified_key()).clone();
     stolen.key = Arc::clone(&thief.certified_key().key);
     let forged = Identity { certified_key: Arc::new(stolen), ..victim.clone() };
@@ -157,7 +163,8 @@ async fn certificate_without_its_private_key_is_rejected() {
 
 #[tokio::test]
 async fn replacement_certificate_must_match_key() {
-    let (server, other) = (identity("nodes/1"), identity("nodes/9"));
+    let server = identity("nodes/1");
+    let other = identity("nodes/9");
     let foreign = other.certified_key().cert.iter().map(|der| der.to_vec()).collect();
     assert!(matches!(server.with_chain(foreign), Err(TlsIdentityError::KeyMismatch)));
     assert!(matches!(server.with_chain(Vec::new()), Err(TlsIdentityError::KeyMismatch)));

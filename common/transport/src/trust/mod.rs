@@ -127,7 +127,8 @@ impl TrustDocument {
     /// # Errors
     /// Returns [`TrustError::Outdated`] if it is older.
     pub fn check_not_older_than(&self, last_known: &Self) -> Result<(), TrustError> {
-        let (offered, last_known) = (self.statement.version(), last_known.statement.version());
+        let offered = self.statement.version();
+        let last_known = last_known.statement.version();
         if offered < last_known { Err(TrustError::Outdated { offered, seen: last_known }) } else { Ok(()) }
     }
 

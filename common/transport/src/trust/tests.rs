@@ -47,7 +47,8 @@ fn signed_document_round_trips() {
 
 #[test]
 fn foreign_or_modified_document_is_rejected() {
-    let (key, other) = (P256Signer::generate(), P256Signer::generate());
+    let key = P256Signer::generate();
+    let other = P256Signer::generate();
     let valid = sign(&statement(5), &key);
     assert!(matches!(TrustDocument::verify(valid.clone(), pin(&other)), Err(TrustError::WrongCluster { .. })));
     // A forgery that pairs the cluster's public key with the attacker's signature.
@@ -105,11 +106,13 @@ fn corrupt_cache_fails_and_is_not_deleted() {
 fn new_pin_discards_documents_of_the_old_key() {
     let base = tempfile::tempdir().expect("create temp dir");
     let dir = CredentialsDir::create(base.path().join("app")).expect("creates");
-    let (old, new) = (P256Signer::generate(), P256Signer::generate());
+    let old = P256Signer::generate();
+    let new = P256Signer::generate();
     let document = |statement: TrustStatement, key: &P256Signer| {
         TrustDocument::verify(sign(&statement, key), pin(key)).expect("verifies")
     };
-    let (name, cluster_id) = ("operators/app".to_owned(), ClusterId([7; 16]));
+    let name = "operators/app".to_owned();
+    let cluster_id = ClusterId([7; 16]);
     let profile = Profile { name, cluster_id, cluster_key_hash: pin(&old), endpoints: Vec::new() };
     dir.write_profile(&profile).expect("writes");
     let forged = document(TrustStatement { generation: 1_000, ..statement(u64::MAX) }, &old);

@@ -22,7 +22,8 @@ const PLAINTEXT_BYTES_MAX: usize = 4_096;
 const CIPHERTEXT_BYTES_MAX: usize = 6_144;
 
 pub(super) async fn encrypt(call: &Call<'_>, mut fields: Fields) -> Reply {
-    let (reference, plaintext) = (fields.key("KeyId")?, fields.blob("Plaintext", PLAINTEXT_BYTES_MAX)?);
+    let reference = fields.key("KeyId")?;
+    let plaintext = fields.blob("Plaintext", PLAINTEXT_BYTES_MAX)?;
     let (algorithm, context) = algorithm_and_context(&mut fields, "")?;
     let check = |key: &Key| key.require(USAGE, &algorithm);
     let (key, ciphertext) = if algorithm == SYMMETRIC {
@@ -39,7 +40,8 @@ pub(super) async fn encrypt(call: &Call<'_>, mut fields: Fields) -> Reply {
 }
 
 pub(super) async fn decrypt(call: &Call<'_>, mut fields: Fields) -> Reply {
-    let (reference, ciphertext) = (fields.optional_key("KeyId")?, fields.blob("CiphertextBlob", CIPHERTEXT_BYTES_MAX)?);
+    let reference = fields.optional_key("KeyId")?;
+    let ciphertext = fields.blob("CiphertextBlob", CIPHERTEXT_BYTES_MAX)?;
     let (algorithm, context) = algorithm_and_context(&mut fields, "")?;
     let (key, plaintext, version) = if algorithm == SYMMETRIC {
         let source = Source::new(reference, &ciphertext);
@@ -65,7 +67,8 @@ pub(super) async fn decrypt(call: &Call<'_>, mut fields: Fields) -> Reply {
 }
 
 pub(super) async fn re_encrypt(call: &Call<'_>, mut fields: Fields) -> Reply {
-    let (source, destination) = (fields.optional_key("SourceKeyId")?, fields.key("DestinationKeyId")?);
+    let source = fields.optional_key("SourceKeyId")?;
+    let destination = fields.key("DestinationKeyId")?;
     let ciphertext = fields.blob("CiphertextBlob", CIPHERTEXT_BYTES_MAX)?;
     let (source_algorithm, source_context) = algorithm_and_context(&mut fields, "Source")?;
     let (destination_algorithm, destination_context) = algorithm_and_context(&mut fields, "Destination")?;
@@ -75,7 +78,8 @@ pub(super) async fn re_encrypt(call: &Call<'_>, mut fields: Fields) -> Reply {
     let source = Source::new(source, &ciphertext);
     let lookup = KeyPair { source: source.lookup(call)?, destination: destination.lookup(&call.namespace) };
     let prepare = |found: KeyPair<Option<gateway::Key>>, _: &mut wire::ReEncryptRequest| {
-        let (source, destination) = (source.key(found.source)?, Key::new(found.destination, Some(&destination))?);
+        let source = source.key(found.source)?;
+        let destination = Key::new(found.destination, Some(&destination))?;
         destination.require(USAGE, SYMMETRIC).map(|()| KeyPair { source, destination })
     };
     let request = wire::ReEncryptRequest { ciphertext, source_context, destination_context, ..Default::default() };
@@ -115,7 +119,8 @@ pub(super) async fn random(call: &Call<'_>, mut fields: Fields) -> Reply {
 }
 
 async fn generate_data_key(call: &Call<'_>, mut fields: Fields, without_plaintext: bool) -> Reply {
-    let (reference, context) = (fields.key("KeyId")?, fields.context("EncryptionContext")?);
+    let reference = fields.key("KeyId")?;
+    let context = fields.context("EncryptionContext")?;
     let length_bytes = match (fields.string("KeySpec")?.as_deref(), fields.number("NumberOfBytes", 1..=1_024)?) {
         (Some("AES_128"), None) => 16,
         (Some("AES_256"), None) => 32,
@@ -125,7 +130,8 @@ async fn generate_data_key(call: &Call<'_>, mut fields: Fields, without_plaintex
     let request = wire::GenerateDataKeyRequest { context, length_bytes, without_plaintext, ..Default::default() };
     let (key, response) = Key::send(call, &reference, request, |key| key.require(USAGE, SYMMETRIC)).await?;
     let plaintext = (!without_plaintext).then(|| blob(&response.plaintext));
-    let (ciphertext, material) = (blob(&response.ciphertext), key.material_id(response.version));
+    let ciphertext = blob(&response.ciphertext);
+    let material = key.material_id(response.version);
     Ok(json!({ "CiphertextBlob": ciphertext, "Plaintext": plaintext, "KeyId": key.arn, "KeyMaterialId": material }))
 }
 

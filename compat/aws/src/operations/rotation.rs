@@ -60,7 +60,8 @@ pub(super) async fn list(call: &Call<'_>, mut fields: Fields) -> Reply {
             wire::RotationCause::Operator => (Some(version.activate_time?), Some("ON_DEMAND")),
             _ => (Some(version.activate_time?), Some("AUTOMATIC")),
         };
-        let (material, date) = (key.material_id(version.version), timestamp(date));
+        let material = key.material_id(version.version);
+        let date = timestamp(date);
         Some(json!({ "KeyId": key.arn, "KeyMaterialId": material, "RotationDate": date, "RotationType": kind }))
     });
     // Only the first version, which is no rotation, can follow the second.

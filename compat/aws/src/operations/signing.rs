@@ -44,7 +44,8 @@ pub(super) async fn get_public_key(call: &Call<'_>, mut fields: Fields) -> Reply
 }
 
 pub(super) async fn generate_mac(call: &Call<'_>, mut fields: Fields) -> Reply {
-    let (reference, algorithm) = (fields.key("KeyId")?, fields.required_string("MacAlgorithm")?);
+    let reference = fields.key("KeyId")?;
+    let algorithm = fields.required_string("MacAlgorithm")?;
     let request =
         wire::GenerateMacRequest { message: fields.blob("Message", MESSAGE_BYTES_MAX)?, ..Default::default() };
     let (key, response) = Key::send(call, &reference, request, |key| key.require(MAC, &algorithm)).await?;
@@ -53,7 +54,8 @@ pub(super) async fn generate_mac(call: &Call<'_>, mut fields: Fields) -> Reply {
 
 pub(super) async fn verify_mac(call: &Call<'_>, mut fields: Fields) -> Reply {
     let mac = fields.blob("Mac", SIGNATURE_BYTES_MAX)?;
-    let (reference, algorithm) = (fields.key("KeyId")?, fields.required_string("MacAlgorithm")?);
+    let reference = fields.key("KeyId")?;
+    let algorithm = fields.required_string("MacAlgorithm")?;
     let request =
         wire::VerifyMacRequest { message: fields.blob("Message", MESSAGE_BYTES_MAX)?, mac, ..Default::default() };
     let request = |version| wire::VerifyMacRequest { version, ..request.clone() };
@@ -77,7 +79,8 @@ pub(super) async fn public_key(
 
 /// Reads what Sign and Verify share, and returns the key, the signing algorithm and the native request.
 fn signing_request(fields: &mut Fields) -> Result<(KeyReference, String, wire::SignRequest), Error> {
-    let (reference, algorithm) = (fields.key("KeyId")?, fields.required_string("SigningAlgorithm")?);
+    let reference = fields.key("KeyId")?;
+    let algorithm = fields.required_string("SigningAlgorithm")?;
     let message = fields.blob("Message", MESSAGE_BYTES_MAX)?;
     let (padding, hash) = algorithm.rsplit_once("_SHA_").unwrap_or_default();
     let (hash, digest_bytes) = match hash {

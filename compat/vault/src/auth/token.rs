@@ -41,7 +41,8 @@ impl Token {
         principal: String,
         expire_time: Option<&Timestamp>,
     ) -> Result<Self, Error> {
-        let (now, details) = (call.client.now()?, call.client.token_details(text));
+        let now = call.client.now()?;
+        let details = call.client.token_details(text);
         let expires = expire_time.map_or(Ok(now), |expires| time::time("expire_time", expires))?;
         let created = details.map_or(now, |details| details.created);
         let creation_ttl = details.and_then(|details| details.renewal_ttl).unwrap_or(expires.since(created));
@@ -175,7 +176,8 @@ pub(super) async fn create(call: &mut Call<'_>) -> Result<Reply, Error> {
         positive_duration(call, "explicit_max_ttl")?.unwrap_or(ACCESS_TOKEN_TTL_MAX).min(ACCESS_TOKEN_TTL_MAX);
     let ttl = requested.unwrap_or(LOGIN_TTL_DEFAULT).min(max_ttl);
     let max_ttl = if call.fields.bool("renewable")? == Some(false) { ttl } else { max_ttl };
-    let (ttl, max_ttl) = (Some(time::duration(ttl)), Some(time::duration(max_ttl)));
+    let ttl = Some(time::duration(ttl));
+    let max_ttl = Some(time::duration(max_ttl));
     let request = wire::CreateAccessTokenRequest { ttl, max_ttl, ..Default::default() };
     let created = call.client.invoke(request).await?;
     let token = Token::new(call, &created.token, created.principal, created.expire_time.as_ref())?;

@@ -14,7 +14,8 @@ pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, serial: &str, path
     if found.issuer != engine.issuer_name() {
         return Err(Error::not_found());
     }
-    let (pem, (seconds, text)) = (to_pem("CERTIFICATE", &found.certificate), revocation_time(&found));
+    let pem = to_pem("CERTIFICATE", &found.certificate);
+    let (seconds, text) = revocation_time(&found);
     Ok(match path {
         [_, _] => Reply::Data(json!({"certificate": pem, "revocation_time": seconds, "revocation_time_rfc3339": text})),
         [_, _, _] => Reply::Raw(CERTIFICATE_DER, found.certificate),
@@ -24,7 +25,8 @@ pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, serial: &str, path
 
 pub(super) async fn list(call: &Call<'_>, engine: Engine<'_>, is_revoked_only: bool) -> Result<Reply, Error> {
     let mut request = wire::ListCertificatesRequest { page_size: 1_000, ..Default::default() };
-    let (issuer, mut serials) = (engine.issuer_name(), Vec::new());
+    let issuer = engine.issuer_name();
+    let mut serials = Vec::new();
     loop {
         let page = call.client.invoke_in(engine.mount, request.clone()).await?;
         let listed = page.certificates.iter().filter(|row| row.issuer == issuer);

@@ -30,7 +30,8 @@ pub(super) async fn serve(call: &mut Call<'_>, engine: Engine<'_>, path: &[&str]
         ["issuer", reference, ..] => format!("issuer/{}", engine.issuer_id(reference)),
         _ => path.join("/"),
     };
-    let (mut data, mut stored) = (options::defaults(&key), engine.options(&key));
+    let mut data = options::defaults(&key);
+    let mut stored = engine.options(&key);
     match path {
         ["issuer", ..] => match issuer::read(call, engine, path, File::Issuer).await {
             Ok(Reply::Data(Value::Object(own))) => {
@@ -91,7 +92,8 @@ async fn write(call: &mut Call<'_>, engine: Engine<'_>, key: &str) -> Result<Opt
 /// OCSP responder and a CA certificate on the same host, because every port with a mount's CRL also serves `/pki/`.
 async fn update_issuer(call: &Call<'_>, engine: Engine<'_>, given: &Options, cluster: &Options) -> Result<(), Error> {
     let mut fields = Fields::from_object("options", given.clone().into())?;
-    let (expiry, urls) = (fields.duration("expiry")?, fields.list("crl_distribution_points")?.unwrap_or_default());
+    let expiry = fields.duration("expiry")?;
+    let urls = fields.list("crl_distribution_points")?.unwrap_or_default();
     if expiry.is_none() && urls.is_empty() {
         return Ok(());
     }
@@ -108,7 +110,8 @@ async fn update_issuer(call: &Call<'_>, engine: Engine<'_>, given: &Options, clu
         let advice = format!("use this mount's URL, or run `chancery ca issuer update {} --url URL`", engine.issuer);
         return Err(Error::invalid(format!("certificates can name only a CRL that Chancery serves: {advice}")));
     }
-    let (mut issuer, mut paths) = (wire::CertificateIssuer { name, ..Default::default() }, Vec::new());
+    let mut issuer = wire::CertificateIssuer { name, ..Default::default() };
+    let mut paths = Vec::new();
     if let Some(url) = url.filter(|url| *url != old.url) {
         issuer.url = url;
         paths.push("url".to_owned());
@@ -118,7 +121,8 @@ async fn update_issuer(call: &Call<'_>, engine: Engine<'_>, given: &Options, clu
         paths.push("crl_lifetime".to_owned());
     }
     if !paths.is_empty() && !old.name.is_empty() {
-        let (issuer, update_mask) = (Some(issuer), Some(FieldMask { paths }));
+        let issuer = Some(issuer);
+        let update_mask = Some(FieldMask { paths });
         call.client.invoke(wire::UpdateCertificateIssuerRequest { issuer, update_mask, ..Default::default() }).await?;
     }
     Ok(())

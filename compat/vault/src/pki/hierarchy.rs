@@ -18,7 +18,8 @@ use crate::reply::{Error, Reply};
 
 /// Creates the mount's issuer as a self-signed root.
 pub(super) async fn generate_root(call: &mut Call<'_>, engine: Engine<'_>) -> Result<Reply, Error> {
-    let (ttl, encoding) = (take_ttl(&mut call.fields, call.client.node_time())?, Encoding::take(&mut call.fields)?);
+    let ttl = take_ttl(&mut call.fields, call.client.node_time())?;
+    let encoding = Encoding::take(&mut call.fields)?;
     let path_length = take_path_length(&mut call.fields)?.unwrap_or(1);
     let issuer = Some(wire::CertificateIssuer { path_length, ..take_issuer(&mut call.fields, engine)? });
     let request = wire::CreateCertificateIssuerRequest {
@@ -52,7 +53,8 @@ pub(super) async fn generate_intermediate(call: &mut Call<'_>, engine: Engine<'_
         initialize_issuer(call, engine).await?;
         newest(created).csr
     } else {
-        let (name, key_type) = (engine.issuer_name(), take_key_type(&mut call.fields)?);
+        let name = engine.issuer_name();
+        let key_type = take_key_type(&mut call.fields)?;
         newest(call.client.invoke(wire::RenewCertificateIssuerRequest { name, key_type, ..Default::default() }).await?)
             .csr
     };
@@ -62,8 +64,10 @@ pub(super) async fn generate_intermediate(call: &mut Call<'_>, engine: Engine<'_
 /// Signs a subordinate CA under the mount's CA profile. As in Vault, a lifetime that is too long is shortened.
 pub(super) async fn sign_intermediate(call: &mut Call<'_>, engine: Engine<'_>) -> Result<Reply, Error> {
     let now = call.client.node_time();
-    let (csr, encoding) = (take_csr(&mut call.fields)?, Encoding::take(&mut call.fields)?);
-    let (ttl, path_length) = (take_ttl(&mut call.fields, now)?, take_path_length(&mut call.fields)?);
+    let csr = take_csr(&mut call.fields)?;
+    let encoding = Encoding::take(&mut call.fields)?;
+    let ttl = take_ttl(&mut call.fields, now)?;
+    let path_length = take_path_length(&mut call.fields)?;
     // The leader signs a moment later.
     let remaining =
         call.client.ca_versions(engine.issuer)?.pop().map(|ca| ca.chain.not_after().since(now.after(SVID_BACKDATE)));
@@ -96,10 +100,11 @@ pub(super) async fn set_signed(call: &mut Call<'_>, engine: Engine<'_>) -> Resul
     call.client
         .invoke_in(engine.mount, wire::ListCertificateProfilesRequest { page_size: 1, ..Default::default() })
         .await?;
-    let (given, active) =
-        (crypto::pki_file::certificates(&file).unwrap_or_default(), call.client.ca_versions(engine.issuer)?.pop());
+    let given = crypto::pki_file::certificates(&file).unwrap_or_default();
+    let active = call.client.ca_versions(engine.issuer)?.pop();
     if active.is_none_or(|ca| given.first().map(Vec::as_slice) != Some(ca.chain.certificate())) {
-        let (name, files) = (engine.issuer_name(), vec![file]);
+        let name = engine.issuer_name();
+        let files = vec![file];
         call.client.invoke(wire::ImportCertificateChainRequest { name, files, ..Default::default() }).await?;
     }
     Ok(Reply::Empty)
@@ -117,7 +122,8 @@ fn take_issuer(fields: &mut Fields, engine: Engine<'_>) -> Result<wire::Certific
     }
     let parts =
         values.iter().map(|(kind, value)| format!("{kind}={}", value.replace('\\', "\\\\").replace(',', "\\,")));
-    let (subject, key_type) = (parts.collect::<Vec<_>>().join(","), take_key_type(fields)?);
+    let subject = parts.collect::<Vec<_>>().join(",");
+    let key_type = take_key_type(fields)?;
     Ok(wire::CertificateIssuer { name: engine.issuer_name(), subject, key_type, ..Default::default() })
 }
 

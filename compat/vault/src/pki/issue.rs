@@ -156,7 +156,8 @@ impl Parameters {
             Key::Csr(csr) => request.csr.clone_from(csr),
             Key::Generated(key_type, bits) => {
                 let (key_type, bits) = choose_key(key_type.as_deref(), *bits, profile, warnings)?;
-                (request.generated_key_type, request.generated_key_bits) = (key_type.into(), bits);
+                request.generated_key_type = key_type.into();
+                request.generated_key_bits = bits;
             }
         }
         Ok(request)

@@ -26,7 +26,8 @@ pub(super) enum File {
 
 /// Returns a file of the version that `path` names.
 pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, path: &[&str], file: File) -> Result<Reply, Error> {
-    let (name, versions) = (engine.issuer.as_str(), call.client.ca_versions(engine.issuer)?);
+    let name = engine.issuer.as_str();
+    let versions = call.client.ca_versions(engine.issuer)?;
     let Some(active) = versions.last() else { return read_without_issuer(engine, path, file) };
     let imported = versions.iter().find(|version| version.is_imported);
     let selected = match path {
@@ -48,7 +49,8 @@ pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, path: &[&str], fil
     let selected = selected.ok_or_else(|| Error::unsupported_path("there is no such issuer: list `issuers`"))?;
     let id =
         |it: &CaVersion| if it.number == active.number { name.to_owned() } else { format!("{name}.{}", it.number) };
-    let (chain, version) = (&selected.chain, Some(selected.number).filter(|_| path != ["crl", "pem"]));
+    let chain = &selected.chain;
+    let version = Some(selected.number).filter(|_| path != ["crl", "pem"]);
     let crl = |is_pem| call.client.crl(engine.issuer, version, is_pem);
     let blocks = || chain.certificates().iter().map(|der| to_pem("CERTIFICATE", der)).collect::<Vec<_>>();
     let own = || to_pem("CERTIFICATE", chain.certificate());

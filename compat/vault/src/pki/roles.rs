@@ -39,7 +39,8 @@ pub(super) async fn list(call: &Call<'_>, engine: Engine<'_>) -> Result<Reply, E
 }
 
 pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, role: &str) -> Result<Reply, Error> {
-    let (role, request) = (PkiRole::new(engine.mount, role)?, wire::GetCertificateProfileRequest::default());
+    let role = PkiRole::new(engine.mount, role)?;
+    let request = wire::GetCertificateProfileRequest::default();
     let result = call.client.invoke_on(&role, request, |_, _| Ok::<_, Refusal>(())).await;
     Ok(describe(&result.map_err(Failure::into_error)?.1))
 }
@@ -81,7 +82,8 @@ pub(super) async fn write(call: &mut Call<'_>, engine: Engine<'_>, name: &str) -
 }
 
 pub(super) async fn delete(call: &Call<'_>, engine: Engine<'_>, role: &str) -> Result<Reply, Error> {
-    let (role, request) = (PkiRole::new(engine.mount, role)?, wire::DeleteCertificateProfileRequest::default());
+    let role = PkiRole::new(engine.mount, role)?;
+    let request = wire::DeleteCertificateProfileRequest::default();
     match call.client.invoke_on(&role, request, |_, _| Ok::<_, Refusal>(())).await.map_err(Failure::into_error) {
         Err(refusal) if refusal.reason != Reason::NotFound => Err(refusal.into()),
         _ => Ok(Reply::Empty),

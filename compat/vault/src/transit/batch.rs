@@ -58,7 +58,9 @@ impl<T> Items<T> {
         if !(1..=VAULT_BATCH_ITEMS_MAX).contains(&batch.len()) {
             return Err(Error::invalid(format!("`batch_input` must have 1 to {VAULT_BATCH_ITEMS_MAX} items")));
         }
-        let (mut results, mut references, mut warning) = (Vec::new(), Vec::new(), None);
+        let mut results = Vec::new();
+        let mut references = Vec::new();
+        let mut warning = None;
         for mut fields in batch {
             references.push(fields.string("reference")?.unwrap_or_default());
             let result = parse(&mut fields);
@@ -144,7 +146,8 @@ async fn run_batch<N: NativeItem>(
     fit: Fit<'_, N>,
 ) -> Result<Vec<Result<(KeyKind, Response<N>), Error>>, Error> {
     let empty = || Chunk { positions: Vec::new(), items: Vec::new(), bytes: 0 };
-    let (mut results, mut by_version) = (BTreeMap::new(), BTreeMap::<u32, Vec<Chunk<N>>>::new());
+    let mut results = BTreeMap::new();
+    let mut by_version = BTreeMap::<u32, Vec<Chunk<N>>>::new();
     for (position, item) in items.into_iter().enumerate() {
         let has_room =
             |(version, _): &(u32, N)| by_version.len() < CHOSEN_VERSIONS_MAX || by_version.contains_key(version);
@@ -157,7 +160,8 @@ async fn run_batch<N: NativeItem>(
                 continue;
             }
         };
-        let (chunks, bytes) = (by_version.entry(version).or_default(), item.encoded_len());
+        let chunks = by_version.entry(version).or_default();
+        let bytes = item.encoded_len();
         let has_room =
             |chunk: &mut Chunk<N>| chunk.items.len() < BATCH_ITEMS_MAX && chunk.bytes + bytes <= CHUNK_BYTES_MAX;
         let mut chunk = chunks.pop_if(has_room).unwrap_or_else(empty);

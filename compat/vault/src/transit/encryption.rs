@@ -20,7 +20,8 @@ use crate::reply::{Error, Reply};
 
 pub(super) async fn encrypt(call: &mut Call<'_>, path: TransitKey<'_>) -> Result<Reply, Error> {
     let status = failure_status(call)?;
-    let (key_type, is_convergent) = (call.fields.string("type")?, call.fields.bool("convergent_encryption")?);
+    let key_type = call.fields.string("type")?;
+    let is_convergent = call.fields.bool("convergent_encryption")?;
     let items = Items::read(call, |fields| {
         let plaintext = fields.bytes("plaintext")?.ok_or_else(|| Error::invalid("missing plaintext to encrypt"))?;
         Ok((Binding::for_encryption(fields)?, plaintext))
@@ -127,7 +128,8 @@ struct Binding {
 impl Binding {
     fn read(fields: &mut Fields) -> Result<Self, Error> {
         check_padding(fields, "padding_scheme")?;
-        let (context, associated_data) = (fields.bytes("context")?, fields.bytes("associated_data")?);
+        let context = fields.bytes("context")?;
+        let associated_data = fields.bytes("associated_data")?;
         let context = context.filter(|bytes| !bytes.is_empty());
         Ok(Self {
             context: context.map(|bytes| (vault::CONTEXT_KEY.to_owned(), encode_base64(&bytes))).into_iter().collect(),

@@ -41,7 +41,8 @@ pub(super) async fn read(call: &mut Call<'_>, path: TransitKey<'_>) -> Result<Re
 /// Creates a key. As in Vault, it is not an error if the key exists.
 pub(super) async fn create(call: &mut Call<'_>, path: TransitKey<'_>) -> Result<Reply, Error> {
     let fields = &mut call.fields;
-    let (is_derived, is_convergent) = (fields.bool("derived")?, fields.bool("convergent_encryption")?);
+    let is_derived = fields.bool("derived")?;
+    let is_convergent = fields.bool("convergent_encryption")?;
     let mut request =
         new_key(fields.string("type")?.as_deref(), is_derived == Some(true), is_convergent == Some(true))?;
     request.exportable = fields.bool("exportable")? == Some(true);
@@ -78,7 +79,8 @@ pub(super) async fn configure(call: &mut Call<'_>, path: TransitKey<'_>) -> Resu
     let fields = &mut call.fields;
     let min_version = fields.number("min_decryption_version")?.map(|version| version.max(1));
     let min_encryption_version = fields.number("min_encryption_version")?;
-    let (is_deletable, rotation_period) = (fields.bool("deletion_allowed")?, read_rotation_period(fields)?);
+    let is_deletable = fields.bool("deletion_allowed")?;
+    let rotation_period = read_rotation_period(fields)?;
     let (key, current) = get(call, &path).await?;
     if current.exportable {
         // The option is already in effect and cannot be cleared, so it needs neither a label nor a warning.
@@ -137,7 +139,8 @@ pub(super) async fn delete(call: &mut Call<'_>, path: TransitKey<'_>) -> Result<
 pub(super) async fn configure_mount(call: &mut Call<'_>, mount: &Mount) -> Result<Reply, Error> {
     let create_on_encrypt = match call.fields.bool("disable_upsert")?.filter(|_| call.method == Method::Write) {
         Some(is_disabled) => {
-            let (path, create_on_encrypt) = (mount.path().to_owned(), !is_disabled);
+            let path = mount.path().to_owned();
+            let create_on_encrypt = !is_disabled;
             let request = compat::UpdateMountRequest {
                 mount: Some(compat::Mount { path, create_on_encrypt, ..Default::default() }),
                 update_mask: Some(FieldMask { paths: vec!["create_on_encrypt".to_owned()] }),
@@ -166,7 +169,8 @@ pub(super) fn new_key(
         (true, true) => wire::Derivation::Convergent,
         (false, true) => return Err(Refusal::invalid("convergent encryption requires derivation to be enabled")),
     };
-    let (algorithm, derivation) = (algorithm.into(), derivation.into());
+    let algorithm = algorithm.into();
+    let derivation = derivation.into();
     Ok(wire::CreateKeyRequest { algorithm, derivation, deletion_protection: true, ..Default::default() })
 }
 
@@ -201,7 +205,8 @@ fn read_rotation_period(fields: &mut Fields) -> Result<Option<Option<prost_types
 async fn describe(call: &mut Call<'_>, path: &TransitKey<'_>, key: &Key, context: &[u8]) -> Result<Reply, Error> {
     let view = call.client.view(key)?;
     let row = view.settings().ok_or_else(Error::not_found)?;
-    let (algorithm, first) = (row.algorithm, view.versions().next());
+    let algorithm = row.algorithm;
+    let first = view.versions().next();
     let mut data = json!({
         "name": path.name(),
         "type": type_name(algorithm),

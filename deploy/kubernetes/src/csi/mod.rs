@@ -46,7 +46,8 @@ pub struct Config {
 /// Fails if a directory is missing, the kubelet would not see the driver's mounts, or a listener cannot be bound.
 pub async fn run(config: Config) -> Result<(), PluginError> {
     let Config { node_name, agent_socket_dir, kubelet_dir, health_listen } = config;
-    let (pods_dir, registry_dir) = (kubelet_dir.join("pods"), kubelet_dir.join("plugins_registry"));
+    let pods_dir = kubelet_dir.join("pods");
+    let registry_dir = kubelet_dir.join("plugins_registry");
     for (dir, flag) in
         [(&agent_socket_dir, "--agent-socket-dir"), (&pods_dir, "--kubelet-dir"), (&registry_dir, "--kubelet-dir")]
     {
@@ -85,7 +86,8 @@ impl Driver {
 
     /// Runs `change` for the mount point `target` on a blocking thread.
     async fn change_mount(&self, target: &str, change: fn(&Mounts, &str) -> Result<(), Status>) -> Result<(), Status> {
-        let (mounts, target) = (Arc::clone(&self.mounts), target.to_owned());
+        let mounts = Arc::clone(&self.mounts);
+        let target = target.to_owned();
         let task = tokio::task::spawn_blocking(move || change(&mounts, &target));
         task.await.map_err(|error| Status::internal(error.to_string()))?
     }
@@ -146,7 +148,8 @@ impl Identity for Driver {
         &self,
         _request: Request<csi::GetPluginInfoRequest>,
     ) -> Result<Response<csi::GetPluginInfoResponse>, Status> {
-        let (name, vendor_version) = (DRIVER_NAME.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
+        let name = DRIVER_NAME.to_owned();
+        let vendor_version = env!("CARGO_PKG_VERSION").to_owned();
         Ok(Response::new(csi::GetPluginInfoResponse { name, vendor_version }))
     }
 

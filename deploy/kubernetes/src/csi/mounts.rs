@@ -132,7 +132,8 @@ mod tests {
     #[test]
     fn accepts_only_mount_points_of_csi_volumes() {
         let dir = tempfile::tempdir().expect("create temp dir");
-        let (mounts, pods) = (Mounts::new(PathBuf::new(), dir.path().to_owned()), dir.path().display());
+        let mounts = Mounts::new(PathBuf::new(), dir.path().to_owned());
+        let pods = dir.path().display();
         assert!(mounts.check_target(&format!("{pods}/{VOLUME}/mount")).is_ok());
         for target in [
             String::new(),
@@ -177,10 +178,12 @@ mod tests {
             return;
         }
         let dir = tempfile::tempdir().expect("create temp dir");
-        let (source, pods) = (dir.path().join("agent"), dir.path().join("pods"));
+        let source = dir.path().join("agent");
+        let pods = dir.path().join("pods");
         fs::create_dir(&source).expect("creates");
         fs::create_dir_all(pods.join(VOLUME)).expect("creates");
-        let (mounts, target) = (Mounts::new(source.clone(), pods.clone()), pods.join(VOLUME).join("mount"));
+        let mounts = Mounts::new(source.clone(), pods.clone());
+        let target = pods.join(VOLUME).join("mount");
         let text = target.to_str().expect("UTF-8");
         let mount_count = || fs::read_to_string("/proc/self/mountinfo").expect("reads").matches(VOLUME).count();
         assert!(mounts.check_propagation().is_err(), "`unshare` makes every mount private");

@@ -53,7 +53,8 @@ pub async fn run(config: Config) -> Result<(), PluginError> {
         return Err(PluginError::Setup("no node address is configured: set CHANCERY_ADDR or pass --addr".to_owned()));
     }
     let socket = Socket::bind(&socket)?;
-    let (key, metrics) = (RemoteKey::new(client, key), Metrics::new());
+    let key = RemoteKey::new(client, key);
+    let metrics = Metrics::new();
     let plugin = Arc::new(Plugin { key, status: watch::Sender::new(None), metrics });
     let routes = Routes::new(KeyManagementServiceServer::from_arc(Arc::clone(&plugin)));
     tokio::select! {
@@ -81,7 +82,8 @@ struct Metrics {
 impl Metrics {
     fn new() -> Self {
         let mut registry = Registry::with_prefix("chancery_kms_plugin");
-        let (key_version, credential_expiry): (Gauge, Gauge) = (Gauge::default(), Gauge::default());
+        let key_version: Gauge = Gauge::default();
+        let credential_expiry: Gauge = Gauge::default();
         registry.register("key_version", "The primary version at the last successful check", key_version.clone());
         let help = "When the plugin's enrolled key expires, or 0 unless that is within 30 days";
         registry.register("credential_expiry_timestamp_seconds", help, credential_expiry.clone());
@@ -182,7 +184,8 @@ mod tests {
 
     #[test]
     fn key_id_survives_an_outage_but_not_a_refusal() {
-        let (sealed, denied) = (Error::AllSealed { nodes: 3 }, Error::from_status(&Status::permission_denied("no")));
+        let sealed = Error::AllSealed { nodes: 3 };
+        let denied = Error::from_status(&Status::permission_denied("no"));
         let mut status = None;
         for (checked, key_id) in [
             (Err(&sealed), ""),

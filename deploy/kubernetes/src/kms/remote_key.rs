@@ -73,7 +73,8 @@ impl RemoteKey {
         if client.is_trust_outdated() {
             client.refresh_trust().await?;
         }
-        let (mut config, trust) = (self.config.clone(), client.trust_document());
+        let mut config = self.config.clone();
+        let trust = client.trust_document();
         for node in &trust.statement().nodes {
             if !config.endpoints.contains(&node.api_address) {
                 config.endpoints.push(node.api_address.clone());

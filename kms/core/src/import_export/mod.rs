@@ -240,7 +240,8 @@ fn key_pair_from_jwk(algorithm: Algorithm, kind: KeyType, input: &[u8]) -> Optio
         return None;
     }
     if matches!(kind, KeyType::MlDsa(_)) {
-        let (seed, public) = (decode_member(jwk.seed)?, decode_member(jwk.public)?);
+        let seed = decode_member(jwk.seed)?;
+        let public = decode_member(jwk.public)?;
         return kind
             .import_components(PrivateKeyComponents::MlDsa { seed: seed.expose(), public: public.expose() })
             .ok();
@@ -253,7 +254,8 @@ fn key_pair_from_jwk(algorithm: Algorithm, kind: KeyType, input: &[u8]) -> Optio
             .ok();
     }
     let decode_exact = |member| decode_member(member).filter(|number| number.len() == bytes);
-    let (private, x) = (decode_exact(jwk.d)?, decode_exact(jwk.x)?);
+    let private = decode_exact(jwk.d)?;
+    let x = decode_exact(jwk.x)?;
     let public = match kind {
         KeyType::Ed25519 => x.expose().to_vec(),
         _ => [&[4], x.expose(), decode_exact(jwk.y)?.expose()].concat(),

@@ -126,9 +126,11 @@ fn pkcs8_is_normalized_and_must_match_algorithm() {
     let long = "3072020101300506032b657004220420d4ee72dbf913584ad5b6d8f1f769f8ad3afe7c28cbf1d4fbe097a88f44755842a01f\
                 301d060a2a864886f70d01090914310f0c0d437572646c65204368616972738121001\
                 9bf44096984cdfe8541bac167dc3b96c85086aa30b6b6cb0c5c38ad703166e1";
-    let (short, long) = (hex::decode(short).expect("hex"), hex::decode(long).expect("hex"));
+    let short = hex::decode(short).expect("hex");
+    let long = hex::decode(long).expect("hex");
     let pkcs8 = |algorithm, input: &[u8]| read(algorithm, KeyFormat::Pkcs8, input);
-    let (minimal, other) = (pkcs8(Algorithm::Ed25519, &short).expect("reads"), pkcs8(Algorithm::Ed25519, &long));
+    let minimal = pkcs8(Algorithm::Ed25519, &short).expect("reads");
+    let other = pkcs8(Algorithm::Ed25519, &long);
     assert_eq!(other.expect("reads").secret.expose(), minimal.secret.expose());
     assert!(
         minimal
@@ -165,7 +167,8 @@ fn pkcs8_is_normalized_and_must_match_algorithm() {
 #[test]
 fn jwk_import_accepts_only_valid_keys() {
     let jwk = |algorithm, text: &str| read(algorithm, KeyFormat::Jwk, text.as_bytes());
-    let (d, x) = ("jpsQnnGQmL-YBIffH1136cspYG6-0iY7X1fCE9-E9LI", "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU");
+    let d = "jpsQnnGQmL-YBIffH1136cspYG6-0iY7X1fCE9-E9LI";
+    let x = "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU";
     let y = "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0";
     let p256 = format!(r#"{{"kty":"EC","crv":"P-256","d":"{d}","x":"{x}","y":"{y}"}}"#);
     let read = jwk(Algorithm::EcdsaP256Sha256, &p256).expect("reads");
@@ -279,7 +282,8 @@ fn import_matches_spec_example() {
     let bytes = |name: &str| hex::decode(value(name)).expect("hexadecimal");
     let private = include_bytes!("../../testdata/wrapping-key.der");
     let wrapping = KeyMaterial::new(KeyId([7; 16]), 3, Algorithm::RsaAesKeyWrap3072Sha256, private).expect("locks");
-    let (oaep_ciphertext, wrapped_key) = (bytes("RSA-OAEP"), bytes("AES-KWP"));
+    let oaep_ciphertext = bytes("RSA-OAEP");
+    let wrapped_key = bytes("AES-KWP");
     let key = crypto::asymmetric::oaep_decrypt(private, &[], &oaep_ciphertext).expect("opens");
     assert_eq!(key.expose(), bytes("transport key"));
     let key = crypto::Secret::from_slice(key.expose()).expect("256 bits");

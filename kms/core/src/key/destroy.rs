@@ -38,7 +38,9 @@ impl Key {
 
     /// Schedules the whole key for destruction and disables it.
     pub fn schedule_destruction(&mut self, scheduled: ScheduledDestruction, stamp: ChangeStamp) {
-        (self.enabled, self.scheduled_destruction, self.revision) = (false, Some(scheduled), stamp.revision);
+        self.enabled = false;
+        self.scheduled_destruction = Some(scheduled);
+        self.revision = stamp.revision;
     }
 
     /// Cancels the scheduled destruction. The key stays disabled until it is explicitly enabled.
@@ -56,8 +58,11 @@ impl Key {
 
     /// Marks the whole key as destroyed. The caller must destroy its versions separately.
     pub fn destroy(&mut self, stamp: ChangeStamp) {
-        (self.enabled, self.rotation, self.scheduled_destruction) = (false, None, None);
-        (self.destroyed, self.revision) = (Some(stamp.now), stamp.revision);
+        self.enabled = false;
+        self.rotation = None;
+        self.scheduled_destruction = None;
+        self.destroyed = Some(stamp.now);
+        self.revision = stamp.revision;
         self.kmip.iter_mut().for_each(|object| object.forget_secret());
     }
 }
@@ -65,7 +70,8 @@ impl Key {
 impl KeyVersion {
     /// Schedules the version for destruction. Call [`Key::check_destruction`] first.
     pub fn schedule_destruction(&mut self, scheduled: ScheduledDestruction, stamp: ChangeStamp) {
-        (self.state, self.revision) = (VersionState::DestroyScheduled(scheduled), stamp.revision);
+        self.state = VersionState::DestroyScheduled(scheduled);
+        self.revision = stamp.revision;
     }
 
     /// Cancels the scheduled destruction. The version stays disabled until it is explicitly enabled.
@@ -76,7 +82,8 @@ impl KeyVersion {
     pub fn restore(&mut self, number: u32, stamp: ChangeStamp) -> Result<(), Refusal> {
         match self.state {
             VersionState::DestroyScheduled(_) => {
-                (self.state, self.revision) = (VersionState::Disabled, stamp.revision);
+                self.state = VersionState::Disabled;
+                self.revision = stamp.revision;
                 Ok(())
             }
             VersionState::Destroyed => self.check_usable(),
@@ -88,8 +95,10 @@ impl KeyVersion {
 
     /// Marks the version as destroyed and permanently discards its key material.
     pub fn destroy(&mut self, stamp: ChangeStamp) {
-        (self.state, self.revision) = (VersionState::Destroyed, stamp.revision);
-        (self.wrapped, self.check_value) = (Vec::new(), None);
+        self.state = VersionState::Destroyed;
+        self.revision = stamp.revision;
+        self.wrapped = Vec::new();
+        self.check_value = None;
     }
 }
 

@@ -276,7 +276,9 @@ impl Key {
             );
             return Err(Refusal::new(Reason::PreconditionFailed, message));
         }
-        (version.state, version.activated, version.revision) = (VersionState::Enabled, Some(stamp.now), stamp.revision);
+        version.state = VersionState::Enabled;
+        version.activated = Some(stamp.now);
+        version.revision = stamp.revision;
         self.revision = stamp.revision;
         self.set_primary(number, stamp.now);
         Ok(())
@@ -296,7 +298,8 @@ impl Key {
             return Err(Refusal::new(Reason::PreconditionFailed, message));
         }
         let version = self.next_version()?;
-        (self.last_version, self.revision) = (version, revision);
+        self.last_version = version;
+        self.revision = revision;
         self.version_count = self.version_count.saturating_add(1);
         Ok(version)
     }
@@ -362,7 +365,8 @@ impl Key {
                 build_schedule(period, rotation_jitter.unwrap_or(current_jitter), min_periods, current_primary)?;
         }
         if self.usage != usage {
-            (self.usage, self.usage_revision) = (usage, revision);
+            self.usage = usage;
+            self.usage_revision = revision;
         }
         self.labels = labels.unwrap_or_else(|| std::mem::take(&mut self.labels));
         self.deletion_protection = deletion_protection.unwrap_or(self.deletion_protection);
@@ -391,7 +395,8 @@ impl Key {
         if self.enabled == enabled {
             return Ok(false);
         }
-        (self.enabled, self.revision) = (enabled, revision);
+        self.enabled = enabled;
+        self.revision = revision;
         Ok(true)
     }
 

@@ -52,7 +52,8 @@ fn new_key_has_primary_version_one() {
 
 #[test]
 fn replacement_meets_a_raised_minimum_waiting_period() {
-    let (own, raised) = (Millis::from_days(60), Millis::from_days(90));
+    let own = Millis::from_days(60);
+    let raised = Millis::from_days(90);
     let old = Key { waiting_period: own, ..key(None).0 };
     assert_eq!(old.inherited_settings(DAY).waiting_period, Some(own));
     assert_eq!(old.inherited_settings(raised).waiting_period, Some(raised));
@@ -188,7 +189,8 @@ fn version_count_is_limited() {
     key.version_count = KEY_VERSIONS_MAX - 1;
     key.add_version(1, RotationCause::Operator, None, material(2), stamp(2, 6)).expect("last allowed version");
     assert_rotation_refused(&mut key, 2, RotationCause::Operator, 3, Reason::LimitExceeded);
-    (key.version_count, key.last_version) = (1, u32::MAX);
+    key.version_count = 1;
+    key.last_version = u32::MAX;
     assert_rotation_refused(&mut key, u32::MAX, RotationCause::Operator, 3, Reason::LimitExceeded);
 }
 

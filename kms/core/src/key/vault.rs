@@ -57,7 +57,8 @@ impl Key {
 
     /// Discards version 1 of a key that was just created, so that its versions can be imported under their own numbers.
     pub fn discard_first_version(&mut self) {
-        (self.last_version, self.version_count) = (0, 0);
+        self.last_version = 0;
+        self.version_count = 0;
     }
 
     /// Adds a version under its own number, and makes it the primary. The rotation period counts from its
@@ -88,7 +89,8 @@ impl Key {
         }
         let cause = if self.version_count == 0 { RotationCause::Created } else { RotationCause::Operator };
         let activated = active_since.min(stamp.now);
-        (self.last_version, self.revision) = (self.last_version.max(number), stamp.revision);
+        self.last_version = self.last_version.max(number);
+        self.revision = stamp.revision;
         self.version_count = self.version_count.saturating_add(1);
         self.set_primary(number, activated);
         Ok(KeyVersion { activated: Some(activated), ..KeyVersion::new(cause, material, stamp.now, stamp.revision) })

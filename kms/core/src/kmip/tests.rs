@@ -110,7 +110,8 @@ fn revoke(code: u32) -> KmipChange {
 fn in_each_state(attributes: Vec<Attribute>) -> [KmipObject; 4] {
     let pre_active = create(attributes);
     let active = change(&pre_active, &KmipChange::Activate);
-    let (deactivated, compromised) = (change(&active, &revoke(SUPERSEDED)), change(&active, &revoke(KEY_COMPROMISE)));
+    let deactivated = change(&active, &revoke(SUPERSEDED));
+    let compromised = change(&active, &revoke(KEY_COMPROMISE));
     [pre_active, active, deactivated, compromised]
 }
 
@@ -140,7 +141,8 @@ fn encoding_matches_the_examples_of_the_specification() {
         (Value::Interval(10 * 86_400), "0A 00000004 000D2F0000000000"),
         (Value::Structure(fields), "01 00000020 4200040500000004 000000FE00000000 4200050200000004 000000FF00000000"),
     ] {
-        let (item, expected) = (Tag(0x42_0020).with(value), bytes(&format!("420020 {encoded}")));
+        let item = Tag(0x42_0020).with(value);
+        let expected = bytes(&format!("420020 {encoded}"));
         assert_eq!(item.encode(), expected, "{encoded}");
         assert!(Item::decode(&expected) == Ok(item), "{encoded}");
     }
@@ -191,7 +193,8 @@ fn only_foreign_identifiers_depend_on_the_client() {
     let names = |identifier: &str| ["a", "b"].map(|name| key_name(&client(name), identifier).expect("is valid"));
     let own = new_identifier();
     assert_eq!(names(&own).map(|name| name.to_string()), [own.clone(), own]);
-    let ([of_a, of_b], [second, _]) = (names("1"), names("2"));
+    let [of_a, of_b] = names("1");
+    let [second, _] = names("2");
     assert!(of_a != of_b && of_a != second);
     // Stored keys have this name, so it must never change.
     assert_eq!(of_a.as_str(), "kmip-9cd95a3bb990ef815135d94e365df37b");
@@ -342,8 +345,10 @@ fn creation_refuses_what_the_cluster_sets_or_cannot_enforce() {
 
 #[test]
 fn state_decides_which_attributes_can_change() {
-    let (mask, contact) = (Attribute::new(USAGE_MASK, 12_i32), Attribute::new(CONTACT_INFORMATION, "ops"));
-    let (start, stop) = (date(ACTIVATION_DATE, 9_000), date(PROTECT_STOP_DATE, 9_000));
+    let mask = Attribute::new(USAGE_MASK, 12_i32);
+    let contact = Attribute::new(CONTACT_INFORMATION, "ops");
+    let start = date(ACTIVATION_DATE, 9_000);
+    let stop = date(PROTECT_STOP_DATE, 9_000);
     let objects = in_each_state(vec![mask.clone(), contact.clone(), start.clone(), stop.clone()]);
     for (change, expected) in [
         (KmipChange::Modify(date(INITIAL_DATE, 1)), [false; 4]),
@@ -421,7 +426,8 @@ fn import_keeps_the_state_and_attributes_of_the_other_server() {
         KmipObject::import(client("a"), "17".to_owned(), &material, attributes, at(CREATED))
     };
     let digest = create(Vec::new()).find(DIGEST).expect("has a digest").clone();
-    let (state, vendor) = (Attribute::new(STATE, 3_u32), Attribute::new("y-Vendor", "a"));
+    let state = Attribute::new(STATE, 3_u32);
+    let vendor = Attribute::new("y-Vendor", "a");
     let kept = vec![state, date(INITIAL_DATE, 5), vendor, name("a"), indexed(name("b"), 1)];
     let dropped = vec![digest, Attribute::new(UNIQUE_IDENTIFIER, "18"), Attribute::new(SENSITIVE, false)];
     let object = import(&secret_data(b"password"), [kept.clone(), dropped].concat()).expect("imports");
@@ -482,10 +488,12 @@ fn replacement_of_a_revoked_key_is_active() {
 
 #[test]
 fn locate_matches_by_the_rules_of_the_specification_and_the_index_finds_each_match() {
-    let (application, data) = (Tag(0x42_0003).with("ssl"), Tag(0x42_0002).with("example.org"));
+    let application = Tag(0x42_0003).with("ssl");
+    let data = Tag(0x42_0002).with("example.org");
     let information = |fields: &[Item]| Attribute::new(APPLICATION_INFORMATION, fields.to_vec());
     let whole = information(&[application.clone(), data]);
-    let (group, mask) = (|text: &str| Attribute::new(OBJECT_GROUP, text), |bits: i32| Attribute::new(USAGE_MASK, bits));
+    let group = |text: &str| Attribute::new(OBJECT_GROUP, text);
+    let mask = |bits: i32| Attribute::new(USAGE_MASK, bits);
     let object = create_active(vec![name("a"), name("b"), group("g"), mask(12), whole.clone()]);
     let namespace = NamespaceName::default_namespace();
     let terms: Vec<_> = object.search_terms(&namespace).collect();
@@ -526,12 +534,14 @@ fn locate_matches_by_the_rules_of_the_specification_and_the_index_finds_each_mat
 
 #[test]
 fn ciphers_round_trip_and_cbc_matches_the_published_vector() {
-    let (object, material) = (create_active(Vec::new()), unwrapped(Algorithm::KmipAes, &bytes(KEY)));
+    let object = create_active(Vec::new());
+    let material = unwrapped(Algorithm::KmipAes, &bytes(KEY));
     let cipher = |mode, padding, associated_data: &'static [u8]| {
         Cipher::new(&object, &material, &parameters(mode, padding, Vec::new()).encode(), associated_data)
             .expect("is supported")
     };
-    let (block, iv) = (bytes("6bc1bee22e409f96e93d7e117393172a"), bytes("000102030405060708090a0b0c0d0e0f"));
+    let block = bytes("6bc1bee22e409f96e93d7e117393172a");
+    let iv = bytes("000102030405060708090a0b0c0d0e0f");
     let encrypted = cipher(CBC, NO_PADDING, b"").encrypt(block.clone(), iv, at(CREATED)).expect("encrypts");
     assert_eq!(encrypted.data, bytes("7649abac8119b246cee98e9b12e9197d"));
 
@@ -559,8 +569,10 @@ fn ciphers_round_trip_and_cbc_matches_the_published_vector() {
 
 #[test]
 fn parameters_that_we_would_not_honor_are_refused() {
-    let (object, material) = (create_active(Vec::new()), unwrapped(Algorithm::KmipAes, &bytes(KEY)));
-    let (unsupported, invalid) = (Some(Reason::Unimplemented), Some(Reason::InvalidArgument));
+    let object = create_active(Vec::new());
+    let material = unwrapped(Algorithm::KmipAes, &bytes(KEY));
+    let unsupported = Some(Reason::Unimplemented);
+    let invalid = Some(Reason::InvalidArgument);
     // The parameters, the lengths of the additional data, the IV and the data, and the result.
     for (number, (parameters, [associated, iv, data], expected)) in [
         (

@@ -176,7 +176,8 @@ fn read_item(input: &mut &[u8], depth: usize) -> Option<Item> {
     *input = rest;
     let value = match type_code {
         1 => {
-            let (depth, mut fields) = (depth.checked_sub(1)?, Vec::new());
+            let depth = depth.checked_sub(1)?;
+            let mut fields = Vec::new();
             while !body.is_empty() {
                 fields.push(read_item(&mut body, depth)?);
             }

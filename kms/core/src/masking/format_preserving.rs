@@ -93,11 +93,13 @@ impl TemplateCipher {
         tweak: &[u8],
         mut numerals: Vec<u16>,
     ) -> Result<Vec<u16>, Refusal> {
-        let (mut domain, mut rank) = (1_u128, 0_u128);
+        let mut domain = 1_u128;
+        let mut rank = 0_u128;
         let mut tweak = [tweak, b":".as_slice()].concat();
         for numeral in &numerals {
             let (first, radix, symbol) = character_class(*numeral);
-            (domain, rank) = (domain * radix, rank * radix + u128::from(*numeral - first));
+            domain *= radix;
+            rank = rank * radix + u128::from(*numeral - first);
             tweak.push(symbol);
         }
         if domain < DOMAIN_MIN {

@@ -74,7 +74,8 @@ impl Template {
 
     /// Checks the alphabet and the separators.
     pub(super) fn check(&self) -> Result<(), Refusal> {
-        let (alphabet, separators) = (self.alphabet(), self.separators());
+        let alphabet = self.alphabet();
+        let separators = self.separators();
         if !(2..=FF1_ALPHABET_CHARS_MAX).contains(&alphabet.chars().count()) {
             let message = format!("the custom template needs an alphabet of 2 to {FF1_ALPHABET_CHARS_MAX} characters");
             return Err(Refusal::invalid(message));

@@ -46,7 +46,10 @@ fn matches_spec_vectors() {
     ];
     for row in rows {
         let cells: Vec<_> = row.split('|').map(|cell| cell.trim().trim_matches('`')).collect();
-        let (name, tweak, value, masked) = (cells[1], cells[2], cells[3], cells[4]);
+        let name = cells[1];
+        let tweak = cells[2];
+        let value = cells[3];
+        let masked = cells[4];
         let algorithm = Algorithm::parse(name).unwrap_or(Algorithm::Ff1Aes256);
         let secret: Vec<u8> = if algorithm == Algorithm::Aes256Siv { (0..64).collect() } else { key.clone() };
         let template = templates.iter().find(|template| template.as_str() == name).cloned();
@@ -68,7 +71,8 @@ fn assert_permutes(template: &Template, value: &str) -> String {
         separator => separator,
     };
     let format_of = |text: &str| text.chars().map(class).collect::<String>();
-    let (right, wrong) = (ff1(template, 1), ff1(template, 2));
+    let right = ff1(template, 1);
+    let wrong = ff1(template, 2);
     let masked = right.mask(value).expect("valid value");
     assert_eq!(right.unmask(&masked).as_deref(), Ok(value));
     let plausible = wrong.unmask(&masked).expect("a masked value is valid");
@@ -119,7 +123,8 @@ fn positions_of_letters_change_the_whole_national_id() {
 
 #[test]
 fn invalid_values_are_refused_without_being_quoted() {
-    let (too_long_id, too_long_phone) = ("7".repeat(28), format!("777777{}", " ".repeat(123)));
+    let too_long_id = "7".repeat(28);
+    let too_long_phone = format!("777777{}", " ".repeat(123));
     for (template, value, problem) in [
         (Template::CardNumber, "4111111111111112", "Luhn"),
         (Template::CardNumber, "79927398713", "too short"),
@@ -164,7 +169,8 @@ fn longest_value_round_trips() {
     for result in [siv.mask(&format!("{longest}x")), siv.unmask(&format!("{masked}A"))] {
         assert_eq!(result.expect_err("too long").reason, Reason::LimitExceeded);
     }
-    let (key, tweak) = (material(Algorithm::Aes256Siv, &[1; 64]), "t".repeat(MASKING_TWEAK_BYTES_MAX + 1));
+    let key = material(Algorithm::Aes256Siv, &[1; 64]);
+    let tweak = "t".repeat(MASKING_TWEAK_BYTES_MAX + 1);
     assert!(Masker::new(&key, &MaskingSettings::default(), &tweak).is_err());
 }
 

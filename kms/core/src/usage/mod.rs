@@ -99,7 +99,8 @@ impl Usage {
     /// Subtracts both fields. Returns `None` if either would be negative.
     #[must_use]
     pub fn checked_sub(self, other: Self) -> Option<Self> {
-        let (uses, bytes) = (self.uses.checked_sub(other.uses)?, self.bytes.checked_sub(other.bytes)?);
+        let uses = self.uses.checked_sub(other.uses)?;
+        let bytes = self.bytes.checked_sub(other.bytes)?;
         Some(Self { uses, bytes })
     }
 
@@ -293,7 +294,8 @@ impl VersionUsage {
         };
         let counted = |amount: u64| if amount == u64::MAX { 0 } else { amount };
         self.granted = self.granted.saturating_add(Usage { uses: counted(block.uses), bytes: counted(block.bytes) });
-        (self.last_grant_time, self.blocks) = (now, self.blocks.saturating_add(1));
+        self.last_grant_time = now;
+        self.blocks = self.blocks.saturating_add(1);
         Ok(block)
     }
 
@@ -314,7 +316,8 @@ impl VersionUsage {
             }
             _ => None,
         };
-        let (uses, bytes) = (estimate(limits.uses, self.granted.uses), estimate(limits.bytes, self.granted.bytes));
+        let uses = estimate(limits.uses, self.granted.uses);
+        let bytes = estimate(limits.bytes, self.granted.bytes);
         uses.into_iter().chain(bytes).min()
     }
 }

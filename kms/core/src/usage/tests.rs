@@ -119,16 +119,19 @@ fn limits_are_updated_independently() {
 
 #[test]
 fn forecast_extrapolates_average_rate() {
-    let (mut used, minute) = (new_usage(), MIN_FORECAST_WINDOW.0);
+    let mut used = new_usage();
+    let minute = MIN_FORECAST_WINDOW.0;
     assert_eq!(used.forecast(&uses(1_000), 3, Time(minute)), None);
-    (used.granted, used.blocks) = (Usage { uses: 250, bytes: 0 }, 7);
+    used.granted = Usage { uses: 250, bytes: 0 };
+    used.blocks = 7;
     assert_eq!(used.forecast(&uses(1_000), 3, Time(minute - 1)), None, "too early for a forecast");
     let few = VersionUsage { blocks: 6, ..used };
     assert_eq!(few.forecast(&uses(1_000), 3, Time(minute)), None, "too few blocks for a forecast");
     assert_eq!(used.forecast(&uses(1_000), 3, Time(minute)), Some(Time(4 * minute)));
     let either = UsageLimits { uses: Some(1_000), bytes: Some(1) };
     assert_eq!(used.forecast(&either, 3, Time(minute)), Some(Time(4 * minute)));
-    (used.granted.uses, used.last_grant_time) = (1_000, Time(600));
+    used.granted.uses = 1_000;
+    used.last_grant_time = Time(600);
     assert_eq!(used.forecast(&uses(1_000), 3, Time(700)), Some(Time(600)), "reached");
 }
 
@@ -165,7 +168,8 @@ proptest! {
     ) {
         let rotate_after = if rotate { UsageLimits { uses: Some(limits.0), bytes: Some(limits.1) } } else { UsageLimits::default() };
         let policy = UsagePolicy { rotate_after, usage_limit: UsageLimits { uses: Some(limits.0), bytes: Some(limits.1) } };
-        let (mut used, mut total) = (new_usage(), Usage::default());
+        let mut used = new_usage();
+        let mut total = Usage::default();
         for (uses, bytes, nodes) in requests {
             let min_amount = Usage { uses, bytes };
             match used.grant(&policy, min_amount, nodes, Time(1)) {

@@ -95,7 +95,8 @@ impl Binding {
         if !aad.is_empty() && key.algorithm.key_type().is_some() {
             return Err(Refusal::invalid("an RSA key cannot authenticate associated data: omit it"));
         }
-        let (derivation, mut pairs) = (key.derivation(), context.iter());
+        let derivation = key.derivation();
+        let mut pairs = context.iter();
         let context = match (derivation, pairs.next(), pairs.next()) {
             (Derivation::None, None, _) => Vec::new(),
             (Derivation::None, ..) => {

@@ -111,7 +111,8 @@ pub fn unwrap_versions(
 
 impl ImportedVersion {
     pub(super) fn check(&self, algorithm: Algorithm, origin: Origin) -> Result<CheckedVersion, Refusal> {
-        let (number, hmac_key_bytes) = (self.number, algorithm.hmac_key_bytes());
+        let number = self.number;
+        let hmac_key_bytes = algorithm.hmac_key_bytes();
         let in_version =
             |refusal: Refusal| Refusal::new(refusal.reason, format!("version {number}: {}", refusal.message));
         if self.hmac_key.len() != hmac_key_bytes {

@@ -47,7 +47,8 @@ impl Recorded {
         let vault = VaultSettings { derivation: derivation.unwrap_or_default(), ..VaultSettings::default() };
         let settings = KeySettings { vault: vault.into_stored(), ..KeySettings::default() };
         let periods = MinPeriods { rotation: Millis::ZERO, waiting_period: Millis::ZERO };
-        let (id, stamp) = (KeyId([1; 16]), ChangeStamp { now: Time::EPOCH, revision: Revision::NONE });
+        let id = KeyId([1; 16]);
+        let stamp = ChangeStamp { now: Time::EPOCH, revision: Revision::NONE };
         let wrapped = WrappedMaterial::symmetric(vec![0]);
         Self {
             key: Key::create(id, algorithm, settings, periods, wrapped, stamp).expect("valid settings").0,

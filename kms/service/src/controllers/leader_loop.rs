@@ -26,7 +26,9 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
 /// destroyed namespaces, and the counts of past budget periods.
 fn expired(state: &State) -> Vec<Command> {
     let keys = state.tombstones_due(state.time()).take(PRUNED_PER_TICK).map(|(namespace, name)| {
-        let (namespace, name, version) = (namespace.clone(), name.clone(), None);
+        let namespace = namespace.clone();
+        let name = name.clone();
+        let version = None;
         Command::Key(KeyCommand::ExecuteDestruction { namespace, name, version })
     });
     // Each of these entries removes thousands of rows, so propose only one per tick.

@@ -14,7 +14,8 @@ use crate::{key_activity, quota};
 
 /// Spawns the tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
 pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>) {
-    let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
+    let node = || Arc::clone(node);
+    let unsealed = || Arc::clone(tasks);
     tasks.spawn("erasure", erasure::run(unsealed()));
     tasks.spawn("usage quota", quota::run_fetches(node(), unsealed()));
     tasks.spawn("budget blocks", kernel::pipeline::budget::release_blocks(unsealed()));

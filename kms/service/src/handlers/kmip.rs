@@ -53,9 +53,12 @@ impl Mutation<KmsFeature> for wire::CreateKmipObjectRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         check_port(context.caller)?;
-        let (owner, now) = (context.caller.principal.clone(), effective_time(context.state));
+        let owner = context.caller.principal.clone();
+        let now = effective_time(context.state);
         let (namespace, name) = self.target(context.caller)?.key()?;
-        let (mut attributes, mut replaces, mut settings) = (parse(&self.attributes)?, None, KeySettings::default());
+        let mut attributes = parse(&self.attributes)?;
+        let mut replaces = None;
+        let mut settings = KeySettings::default();
         if !self.replaces.is_empty() {
             let old_name = ::kms::kmip::key_name(&owner, &self.replaces)?;
             let (key, old) = context.state.kmip_object(&namespace, &old_name)?;
@@ -63,7 +66,8 @@ impl Mutation<KmsFeature> for wire::CreateKmipObjectRequest {
             attributes = old.replacement_attributes(attributes, self.offset_seconds, now);
             let row = context.state.namespace(&namespace);
             let min_waiting_period = row.map_or(Millis::ZERO, |row| row.settings.min_periods().waiting_period);
-            (replaces, settings) = (Some(old_name), key.inherited_settings(min_waiting_period));
+            replaces = Some(old_name);
+            settings = key.inherited_settings(min_waiting_period);
         }
         let material = match self.object.as_slice() {
             [] => KmipMaterial::generate(&attributes)?,
@@ -95,7 +99,8 @@ impl Mutation<KmsFeature> for wire::ImportKmipObjectRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (owner, (namespace, name)) = (parse_owner(&self.owner)?, self.target(context.caller)?.key()?);
+        let owner = parse_owner(&self.owner)?;
+        let (namespace, name) = self.target(context.caller)?.key()?;
         if !matches!(&owner, Principal::Workload(id) if context.state.path_prefixes().owns(&namespace, id)) {
             return Err(Refusal::invalid(format!("`{owner}` is not a workload of namespace `{namespace}`")));
         }
@@ -319,14 +324,16 @@ async fn locate(
     request: &wire::LocateKmipObjectsRequest,
     criteria: &[Attribute],
 ) -> Result<wire::LocateKmipObjectsResponse, Refusal> {
-    let (namespace, now) = (context.target.namespace()?, effective_time(state));
+    let namespace = context.target.namespace()?;
+    let now = effective_time(state);
     state.check_usable(namespace)?;
     let bytes: usize = criteria.iter().map(Attribute::size).sum();
     if bytes > KMIP_OBJECT_BYTES_MAX {
         let message = format!("the attributes of a search can take at most {KMIP_OBJECT_BYTES_MAX} bytes");
         return Err(Refusal::new(Reason::LimitExceeded, message));
     }
-    let (mut identifiers, mut total) = (Vec::new(), 0);
+    let mut identifiers = Vec::new();
+    let mut total = 0;
     for object in state.kmip_candidates(namespace, &context.caller.principal, criteria) {
         // A search by an attribute without an index reads all of the client's objects.
         for _ in 0..=bytes / CRITERIA_BYTES_PER_UNIT {
@@ -361,7 +368,8 @@ fn create_command(
     let row =
         context.state.namespace(&namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &namespace))?;
     context.state.check_not_closed(&namespace)?;
-    let (id, algorithm) = (KeyId(crypto::entropy::array()), material.object_type.algorithm());
+    let id = KeyId(crypto::entropy::array());
+    let algorithm = material.object_type.algorithm();
     let binding = MaterialWrapContext { namespace: &namespace, key_id: id, version: VERSION, algorithm };
     let material = material.to_new_material()?;
     let material = context.keyring.wrap_material(namespace_kek(context.state, row), binding, Some(&material))?;

@@ -95,7 +95,8 @@ async fn open(recorded: &RecordedLog, files: &Files, corruption: &str) -> Outcom
         }
     };
     assert_eq!(store.read_vote().await.unwrap(), Some(recorded.vote), "{corruption}: wrong vote");
-    let (first, last) = (recorded.entries[0].log_id.index, recorded.entries[recorded.entries.len() - 1].log_id.index);
+    let first = recorded.entries[0].log_id.index;
+    let last = recorded.entries[recorded.entries.len() - 1].log_id.index;
     let stored = store.try_get_log_entries(first..=last).await.unwrap();
     assert_eq!(stored, recorded.entries, "{corruption}: acknowledged entries differ");
     let end = store.get_log_state().await.unwrap().last_log_id;

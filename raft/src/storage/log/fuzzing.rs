@@ -18,7 +18,8 @@ pub fn records(bytes: &[u8]) -> Vec<u8> {
     fn reencode<T: Decode + Encode>(input: &mut &[u8], out: &mut Vec<u8>) -> bool {
         T::decode(&mut *input).is_ok_and(|value| value.encode(out).is_ok())
     }
-    let (mut input, mut out) = (bytes, Vec::new());
+    let mut input = bytes;
+    let mut out = Vec::new();
     while !input.is_empty()
         && reencode::<LogPosition>(&mut input, &mut out)
         && reencode::<StoredVote>(&mut input, &mut out)

@@ -115,7 +115,8 @@ impl Encode for StoredVote {
 
 impl Decode for StoredVote {
     fn decode<R: Read>(mut input: R) -> io::Result<Self> {
-        let (term, node) = (u64::decode(&mut input)?, u64::decode(&mut input)?);
+        let term = u64::decode(&mut input)?;
+        let node = u64::decode(&mut input)?;
         Ok(Self(match u8::decode(&mut input)? {
             0 => Vote::new(term, node),
             1 => Vote::new_committed(term, node),
@@ -178,7 +179,8 @@ mod tests {
 
     #[test]
     fn uncommitted_votes_in_same_term_are_incomparable() {
-        let (a, b) = (StoredVote(Vote::new(1, 1)), StoredVote(Vote::new(1, 2)));
+        let a = StoredVote(Vote::new(1, 1));
+        let b = StoredVote(Vote::new(1, 2));
         assert_eq!(a.partial_cmp(&b), None);
         assert!(StoredVote(Vote::new_committed(1, 1)) > b);
         assert!(StoredVote(Vote::new(2, 1)) > StoredVote(Vote::new_committed(1, 2)));

@@ -71,7 +71,8 @@ impl WatermarkFile {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(OpenError::io(context())(error)),
         };
-        let (mut newest, mut unreadable) = (None, false);
+        let mut newest = None;
+        let mut unreadable = false;
         for slot in 0..SLOT_COUNT {
             match self.decode_slot(bytes.get(slot * SLOT_BYTES..).unwrap_or_default()) {
                 SlotContents::Valid(sequence, plaintext) => newest = newest.max(Some((sequence, plaintext))),

@@ -34,7 +34,8 @@ impl IncomingSnapshot {
     /// Resumes the partial snapshot with the given position.
     pub(crate) fn resume(path: PathBuf, cipher: SnapshotCipher, position: [u64; 2]) -> io::Result<Self> {
         let (mut reader, meta) = SnapshotReader::open(&path, cipher.clone(), position)?;
-        let (mut summary, mut end) = (ChunkSummaryBuilder::default(), reader.offset());
+        let mut summary = ChunkSummaryBuilder::default();
+        let mut end = reader.offset();
         // Treat an unreadable chunk as the end of the file.
         while let Ok(Some(chunk)) = reader.next_chunk() {
             summary.add(&chunk);

@@ -86,7 +86,9 @@ impl SnapshotStore {
                 fs::remove_file(&path)?;
             }
         }
-        let (temp_counter, verified, needs_replacement) = (AtomicU64::new(0), Mutex::default(), AtomicBool::new(false));
+        let temp_counter = AtomicU64::new(0);
+        let verified = Mutex::default();
+        let needs_replacement = AtomicBool::new(false);
         let shared = Shared { dir, cipher, temp_counter, verified, needs_replacement, obsolete: Mutex::default() };
         Ok(Self { shared: Arc::new(shared) })
     }

@@ -154,7 +154,8 @@ impl TestNode {
     }
 
     pub fn peer_config(&self, known_keys: &KnownKeys) -> PeerPortConfig {
-        let (trusted, credentials) = (known_keys.clone(), self.credentials.clone());
+        let trusted = known_keys.clone();
+        let credentials = self.credentials.clone();
         PeerPortConfig {
             listener: Arc::clone(&self.listener),
             server_tls: self.credentials.server_config(known_keys.keys()),

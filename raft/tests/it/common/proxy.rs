@@ -28,8 +28,10 @@ impl Proxy {
     pub async fn start(target: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (forwarded, limit) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
-        let (counter, byte_limit) = (Arc::clone(&forwarded), Arc::clone(&limit));
+        let forwarded = Arc::new(AtomicU64::new(0));
+        let limit = Arc::new(AtomicU64::new(u64::MAX));
+        let counter = Arc::clone(&forwarded);
+        let byte_limit = Arc::clone(&limit);
         let delay_ms = Arc::new(AtomicU64::new(0));
         let delay = Arc::clone(&delay_ms);
         let task = tokio::spawn(async move {
@@ -42,7 +44,9 @@ impl Proxy {
                 if token.is_cancelled() {
                     *token = CancellationToken::new();
                 }
-                let (token, counter, byte_limit) = (token.clone(), Arc::clone(&counter), Arc::clone(&byte_limit));
+                let token = token.clone();
+                let counter = Arc::clone(&counter);
+                let byte_limit = Arc::clone(&byte_limit);
                 let delay = Duration::from_millis(delay.load(Ordering::SeqCst));
                 tokio::spawn(async move {
                     let Ok(outbound) = TcpStream::connect(target).await else { return };

@@ -98,7 +98,8 @@ include!("generated.rs");
 mod tests {
     #[test]
     fn request_ids_are_unique_and_valid() {
-        let (first, second) = (super::request_id(), super::request_id());
+        let first = super::request_id();
+        let second = super::request_id();
         assert_ne!(first, second);
         assert!(types::RequestId::parse(&first).is_some(), "{first}");
     }

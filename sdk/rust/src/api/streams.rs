@@ -59,9 +59,11 @@ impl Crypto {
         start.add_checksums();
         let to_request = |ciphertext| DecryptStreamRequest { ciphertext, ..Default::default() };
         let with_start = |first| DecryptStreamRequest { start: Some(start), ..first };
-        let (mut key, mut version) = (String::new(), 0);
+        let mut key = String::new();
+        let mut version = 0;
         let extract_data = |response: DecryptStreamResponse| {
-            (key, version) = (response.key, response.version);
+            key = response.key;
+            version = response.version;
             response.plaintext
         };
         let (_, bytes) = self.run_stream(to_request, with_start, extract_data, ciphertext, plaintext).await?;

@@ -88,7 +88,8 @@ pub async fn verify_then_decrypt<K: KeyProvider>(
     }
     let header = EnvelopeHeader::parse(&prefix)?;
     let (data_key, key, version) = decrypt_data_key(keys, associated_data, &header).await?;
-    let (verifier, decryptor) = (header.decryptor(&data_key)?, header.decryptor(&data_key)?);
+    let verifier = header.decryptor(&data_key)?;
+    let decryptor = header.decryptor(&data_key)?;
     let start = input.stream_position().await.map_err(read_error())?;
     decrypt_segments(verifier, &[], &mut input, &mut tokio::io::sink(), &mut |_| {}).await?;
     input.seek(SeekFrom::Start(start)).await.map_err(read_error())?;

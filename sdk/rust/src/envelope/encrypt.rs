@@ -43,7 +43,8 @@ pub async fn encrypt<K: KeyProvider>(
     let mut encrypted = Vec::with_capacity(ENVELOPE_HEADER_BYTES + BUFFER_BYTES + BUFFER_BYTES / 64);
     let salt = crypto::entropy::array();
     let mut encryptor = encrypt_file(&data_key.plaintext, &data_key.wrapped, salt, &mut encrypted)?;
-    let (mut bytes, mut bytes_read) = (0_u64, filled);
+    let mut bytes = 0_u64;
+    let mut bytes_read = filled;
     while bytes_read > 0 {
         data_key.meter.add(bytes_read);
         encryptor.update(buffer.get(..bytes_read).unwrap_or_default(), &mut encrypted)?;

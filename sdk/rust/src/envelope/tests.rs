@@ -134,7 +134,8 @@ async fn failed_decryption_leaves_output_file_unchanged() {
 async fn file_round_trip_creates_private_output() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().expect("create temp dir");
-    let (cipher, plain) = (dir.path().join("c"), dir.path().join("p"));
+    let cipher = dir.path().join("c");
+    let plain = dir.path().join("p");
     let plaintext = test_data(300_000);
     encrypt_to_file(&LocalKeyProvider::new(), &associated_data("acme"), &plaintext[..], &cipher, |_| {})
         .await
@@ -164,7 +165,8 @@ async fn verify_then_decrypt_writes_nothing_if_truncated() {
 #[tokio::test]
 async fn verify_then_decrypt_calls_the_key_provider_once() {
     for len in [0, 65_536, 65_537] {
-        let (keys, mut out) = (LocalKeyProvider::new(), Vec::new());
+        let keys = LocalKeyProvider::new();
+        let mut out = Vec::new();
         let input = std::io::Cursor::new(encrypt_bytes(&test_data(len)).await);
         let summary =
             verify_then_decrypt(&keys, &associated_data("acme"), input, &mut out, |_| {}).await.expect("decrypts");

@@ -65,7 +65,9 @@ pub(super) static CHECKS: &[Check] = &[
 ];
 
 fn audit_integrity(facts: &Facts) -> Outcome {
-    let (node, mut records, mut unavailable) = (&facts.local.name, 0, 0);
+    let node = &facts.local.name;
+    let mut records = 0;
+    let mut unavailable = 0;
     let outcome = Outcome::each("audit logs", &facts.logs, |log| match log.integrity {
         Integrity::Verified(count) => {
             records += count;
@@ -101,7 +103,8 @@ fn audit_durability(facts: &Facts) -> Outcome {
 }
 
 fn audit_retention(facts: &Facts) -> Outcome {
-    let (age, has_archive) = (facts.local.audit_max_age, facts.local.archive_interval.is_some());
+    let age = facts.local.audit_max_age;
+    let has_archive = facts.local.archive_interval.is_some();
     let archive = if has_archive { "has an archive" } else { "has no archive" };
     Outcome::configuration(facts, has_archive || age >= YEAR, &format!("prunes records after {age} and {archive}"))
 }
@@ -122,7 +125,8 @@ fn audit_forwarding(facts: &Facts) -> Outcome {
     let Some(sink) = facts.local.remote_sinks.iter().min_by_key(|sink| (!sink.has_received, delay(sink))) else {
         return Outcome::configuration(facts, false, "has no syslog or OTLP sink");
     };
-    let (name, delay) = (&sink.name, delay(sink));
+    let name = &sink.name;
+    let delay = delay(sink);
     let outcome =
         Outcome::configuration(facts, delay <= HOUR, &format!("has the sink `{name}`, which is {delay} behind"));
     let is_unproven = !sink.has_received || delay > SINK_DELAY_MAX;

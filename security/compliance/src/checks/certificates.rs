@@ -49,7 +49,8 @@ fn certificate_renewal(facts: &Facts) -> Outcome {
         return Outcome::not_assessed("There are no valid certificates.".to_owned());
     }
     let late = facts.unrenewed_certificates.iter().filter(|certificate| {
-        let (left, lifetime) = (certificate.expires.since(facts.time), certificate.expires.since(certificate.issued));
+        let left = certificate.expires.since(facts.time);
+        let lifetime = certificate.expires.since(certificate.issued);
         left < CERTIFICATE_NOTICE && left.0 < lifetime.0 / LATE_LIFETIME_DIVISOR
     });
     Outcome::new(

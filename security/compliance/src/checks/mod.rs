@@ -97,7 +97,8 @@ impl Outcome {
         items: impl IntoIterator<Item = T>,
         mut violation: impl FnMut(T) -> Option<(&'a String, String)>,
     ) -> Self {
-        let (mut count, mut violations) = (0_usize, Vec::new());
+        let mut count = 0_usize;
+        let mut violations = Vec::new();
         for item in items {
             count += 1;
             violations.extend(violation(item).map(|(resource, detail)| (resource.clone(), detail)));

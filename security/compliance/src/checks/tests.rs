@@ -51,7 +51,10 @@ const BREAKS: &[(&str, Change)] = &[
     ("audit-completeness", |f| f.logs[0].lost = Some((0, days_ago(1)))),
     ("audit-durability", |f| f.defers_audit_sync = true),
     // An archive satisfies the retention check, so that check fails only without one.
-    ("audit-retention audit-archive", |f| (f.local.archive_interval, f.local.audit_max_age) = (None, DAY)),
+    ("audit-retention audit-archive", |f| {
+        f.local.archive_interval = None;
+        f.local.audit_max_age = DAY;
+    }),
     ("audit-archive", |f| f.local.archive_interval = None),
     ("audit-archive", |f| f.logs[0].oldest_unarchived = Some(days_ago(2))),
     ("audit-forwarding", |f| f.local.remote_sinks.clear()),

@@ -75,7 +75,8 @@ impl KeyAsset {
     /// Describes an active key of the algorithm's usual size, without dates or properties.
     #[must_use]
     pub const fn new(name: String, algorithm: &'static Algorithm) -> Self {
-        let (bits, state) = (Some(algorithm.key_bits), KeyState::Active);
+        let bits = Some(algorithm.key_bits);
+        let state = KeyState::Active;
         Self { name, algorithm, bits, state, create_time: None, activate_time: None, properties: Vec::new() }
     }
 

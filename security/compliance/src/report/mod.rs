@@ -78,7 +78,8 @@ impl Report {
     /// Returns the UUID of the object with this name. It is derived from a hash, and differs between reports.
     fn uuid(&self, name: &str) -> String {
         let frameworks: Vec<&str> = self.frameworks.iter().map(|framework| framework.id.as_str()).collect();
-        let (time, frameworks) = (self.assessment.time.0, frameworks.join(","));
+        let time = self.assessment.time.0;
+        let frameworks = frameworks.join(",");
         let input = format!("{} {} {} {time} {frameworks} {name}", self.cluster, self.node, self.index);
         let bytes = sha256(input.as_bytes()).first_chunk::<16>().copied().unwrap_or_default();
         uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()

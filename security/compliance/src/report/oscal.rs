@@ -59,7 +59,8 @@ struct Section<'a> {
 
 impl Section<'_> {
     fn result(&self) -> Value {
-        let (assessment, framework) = (&self.report.assessment, self.framework);
+        let assessment = &self.report.assessment;
+        let framework = self.framework;
         let select = |control: &Control| json!({ "control-id": control_token(&framework.id, &control.id) });
         let controls: Vec<Value> = framework.controls.iter().map(select).collect();
         let observations: Vec<Value> =
@@ -131,7 +132,9 @@ impl Section<'_> {
             Status::Fail => json!({ "state": "not-satisfied", "reason": "fail" }),
             Status::NotAssessed => return None,
         };
-        let (mut observations, mut risks, mut outcomes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut observations = Vec::new();
+        let mut risks = Vec::new();
+        let mut outcomes = Vec::new();
         for result in control.checks.iter().filter_map(|id| assessment.result(id)) {
             let id = result.check.id;
             outcomes.push(format!("{id}: {}", result.status.as_str()));

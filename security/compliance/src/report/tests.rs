@@ -17,16 +17,21 @@ fn report(status: Status, excepted: bool) -> Report {
     let check = &framework.controls[0].checks[0];
     let mut assessment = assess(&Facts { time: Time(1_795_358_000_000), ..Facts::default() }, &[]);
     for result in &mut assessment.results {
-        (result.status, result.violations, result.violation_count) = (Status::NotAssessed, Vec::new(), 0);
+        result.status = Status::NotAssessed;
+        result.violations = Vec::new();
+        result.violation_count = 0;
     }
     let result = assessment.results.iter_mut().find(|result| result.check.id == check).expect("exists");
     result.status = status;
     let exception = excepted.then(|| "legacy".to_owned());
     if status == Status::Fail {
-        let (resource, detail) = (HOSTILE.to_owned(), HOSTILE.to_owned());
+        let resource = HOSTILE.to_owned();
+        let detail = HOSTILE.to_owned();
         result.violations = vec![Violation { resource, detail, exception: exception.clone() }];
-        (result.violation_count, result.evidence) = (43, HOSTILE.to_owned());
-        (result.excepted, result.exceptions) = (excepted, exception.iter().cloned().collect());
+        result.violation_count = 43;
+        result.evidence = HOSTILE.to_owned();
+        result.excepted = excepted;
+        result.exceptions = exception.iter().cloned().collect();
     }
     assessment.exceptions.extend(exception.map(|name| Exception {
         name,

@@ -110,7 +110,8 @@ impl Activity {
 
     /// Removes the counts that are outside the windows that end with `hour`.
     fn sweep(&mut self, hour: u64) {
-        (self.swept_hour, self.events_since_sweep) = (hour, 0);
+        self.swept_hour = hour;
+        self.events_since_sweep = 0;
         self.hours = self.hours.split_off(window(hour, MONTH_HOURS).start());
         // Hours after `hour` remain if the events go back in time.
         while self.hours.len() as u64 > 2 * MONTH_HOURS {

@@ -111,7 +111,8 @@ fn replay_from_a_checkpoint_gives_the_same_counts() {
 
 #[test]
 fn late_summary_does_not_hide_a_rejected_svid() {
-    let (mut rejected, mut summary) = (traffic(1, "a", WEB, API), traffic(2, "a", WEB, API));
+    let mut rejected = traffic(1, "a", WEB, API);
+    let mut summary = traffic(2, "a", WEB, API);
     rejected.outcome = Outcome::Deny;
     rejected.details.push(("reason".to_owned(), "certificate_expired".into()));
     summary.details.push(("end_ms".to_owned(), at(0).0.into()));

@@ -57,7 +57,8 @@ impl Usage {
 
 impl UsageCounts {
     fn add(&mut self, event: &Event) {
-        let (method, is_allowed) = (event.method(), event.outcome == Outcome::Allow);
+        let method = event.method();
+        let is_allowed = event.outcome == Outcome::Allow;
         let (counter, is_key_operation) = match method.strip_prefix("Batch").unwrap_or(method) {
             // A stream has a second record for its end.
             "EncryptStream" | "DecryptStream" if event.text("stream").is_some_and(|stage| stage != "started") => return,

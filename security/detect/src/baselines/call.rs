@@ -95,7 +95,8 @@ impl<'a> KeyRef<'a> {
 
     /// Returns the key that a detail names, in the namespace of the event's resource.
     fn from_detail(event: &Event, detail: &str) -> Option<Self> {
-        let (namespace, key) = (tenant::of_resource(&event.resource)?, event.text(detail)?);
+        let namespace = tenant::of_resource(&event.resource)?;
+        let key = event.text(detail)?;
         Some(Self::new(format!("namespaces/{namespace}/keys/{key}").into()))
     }
 }

@@ -50,7 +50,8 @@ impl LastUse {
         let is_person = event.subject.starts_with("users/") || event.subject.starts_with("operators/");
         let pause_min = if is_person { PERSON_PAUSE_MIN } else { PAUSE_MIN };
         if !is_learning && pause > pause_min && pause.0 / 2 > self.longest_pause.0 {
-            let (since, longest) = (event.at.since(self.at), self.longest_pause);
+            let since = event.at.since(self.at);
+            let longest = self.longest_pause;
             let text = format!("was used after {since} without a call; its longest earlier pause was {longest}");
             context.alerts.extend(RULE.alert(event, &text));
         }

@@ -115,9 +115,11 @@ impl<T: PartialEq> AgentLocation<T> {
         if is_learning {
             self.days_elsewhere = LASTING_DAYS;
         } else if self.days_elsewhere == 0 || since(self.counted) > RETENTION {
-            (self.days_elsewhere, self.counted) = (1, now);
+            self.days_elsewhere = 1;
+            self.counted = now;
         } else if since(self.counted) > DAY {
-            (self.days_elsewhere, self.counted) = (self.days_elsewhere + 1, now);
+            self.days_elsewhere += 1;
+            self.counted = now;
         }
         self.days_elsewhere < LASTING_DAYS
     }

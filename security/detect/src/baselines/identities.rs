@@ -75,7 +75,8 @@ impl Identities {
         let measurement = volume.observe(call, slot, context);
         let is_excess = measurement.excess.is_some() || measurement.slow_excess.is_some();
         if measurement.excess.is_some() {
-            let (credential, minute) = (totals.main_credential(call, event.at), event.at.0 / MINUTE.0);
+            let credential = totals.main_credential(call, event.at);
+            let minute = event.at.0 / MINUTE.0;
             if !credential.is_empty() {
                 identity.attributed_minute = minute;
             }
@@ -93,7 +94,8 @@ impl Identities {
     /// Notes that the caller has begun to use an established key, and returns whether it does that routinely.
     pub(super) fn note_new_key(&mut self, call: &Call<'_>) -> bool {
         let Some(identity) = self.rows.get_mut(&call.caller) else { return false };
-        let ((last, days), today) = (identity.new_key_days, call.event.at.0 / DAY.0);
+        let (last, days) = identity.new_key_days;
+        let today = call.event.at.0 / DAY.0;
         let elapsed = u32::try_from(today.saturating_sub(last)).unwrap_or(u32::MAX);
         identity.new_key_days = (today, days.checked_shl(elapsed).unwrap_or(0) | 1);
         identity.new_key_days.1.count_ones() >= ROUTINE_DAYS

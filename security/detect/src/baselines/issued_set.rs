@@ -81,7 +81,8 @@ mod tests {
     #[test]
     fn rows_expire_also_when_the_stored_hour_wraps() {
         for start in [0, LOW_BITS - 2] {
-            let (mut set, hour) = (IssuedSet::default(), |hours| Millis::from_hours(start + hours));
+            let mut set = IssuedSet::default();
+            let hour = |hours| Millis::from_hours(start + hours);
             // All keys are in one shard, and two are equal.
             assert!(set.insert([(0x1_005, 1), (0x2_005, 2)], 0, Millis(hour(1).0 + 1)));
             assert!(set.insert([(0x2_005, 3), (0x4_005, 4)], 0, hour(5)));

@@ -78,7 +78,8 @@ impl Keys {
         let period = context.config.learning_period;
         // A detector that has just started knows the users only of the keys whose creation it has seen.
         let mut knows_users = context.now >= period;
-        let (mut is_established, mut is_own_object) = (false, false);
+        let mut is_established = false;
+        let mut is_own_object = false;
         if let Some(key) = self.row(call, context.now) {
             is_established =
                 key.first_use.map_or(knows_users && key.creator.is_none(), |first| event.at.since(first) >= period);

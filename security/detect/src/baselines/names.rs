@@ -43,11 +43,14 @@ impl Names {
     /// Learns the names of a certificate. If its profile is established and they are unusual, returns the field
     /// `unusual_name` (docs/reference/detection-rules.md).
     pub(super) fn observe(&mut self, call: &Call<'_>, context: &Context<'_>) -> Option<UnusualName> {
-        let (event, now, period) = (call.event, context.now, context.config.learning_period);
+        let event = call.event;
+        let now = context.now;
+        let period = context.config.learning_period;
         let is_issued = event.outcome == Outcome::Allow && event.has("serial") && !event.has("validate_only");
         let name = event.text("certificate_profile").filter(|_| is_issued && !event.has("revocation_reason"))?;
         let namespace = hash(&[tenant::of_resource(&event.resource)?]);
-        let (id, owner) = (namespace ^ hash(&["profile", name]), || namespace);
+        let id = namespace ^ hash(&["profile", name]);
+        let owner = || namespace;
         let create = || Profile { first_use: event.at, last_added: event.at, new_names: Peak::default() };
         let profile = self.profiles.get_or_add(id, owner, PROFILE_LIMITS, now, create)?;
         let mut is_new = |names: &[&str]| {
@@ -55,7 +58,9 @@ impl Names {
             self.known.get_or_add(id ^ hash(names), owner, NAME_LIMITS, now, || is_added = true);
             is_added
         };
-        let (mut is_reissued, mut has_new_domain, mut added) = (false, false, 0);
+        let mut is_reissued = false;
+        let mut has_new_domain = false;
+        let mut added = 0;
         let lists = event.details.iter().filter(|(detail, _)| detail == "names" || detail.starts_with("names_0"));
         for name in lists.filter_map(|(_, list)| list.as_str()).collect::<String>().split(' ') {
             let is_new_name = is_new(&[name]);

@@ -56,7 +56,8 @@ pub(super) fn observe(
     if let Some(edge) = edges.get_mut(&key) {
         edge.novelty = Some(Box::new(novelty));
     }
-    let (mut new, mut known) = (Vec::new(), BTreeSet::new());
+    let mut new = Vec::new();
+    let mut known = BTreeSet::new();
     for (other, edge) in edges.range(of_caller) {
         match edge.novelty.as_deref().filter(|novelty| event.at.since(novelty.evidence.at) <= WINDOW) {
             Some(novelty) => new.push((*other, novelty)),

@@ -25,11 +25,15 @@ impl Peak {
         // Logs are a few seconds out of order.
         if !matches!(self.window.checked_sub(window), Some(0 | 1)) {
             self.pending = self.pending.max(self.in_progress());
-            (self.window, self.count, self.is_reported) = (window, 0, false);
+            self.window = window;
+            self.count = 0;
+            self.is_reported = false;
             let elapsed = at.0.abs_diff(self.merged.0);
             if elapsed >= delay.0 {
                 let decay = if elapsed >= DAY.0 { self.settled / 32 } else { 0 };
-                (self.settled, self.pending, self.merged) = (self.pending.max(self.settled - decay), 0, at);
+                self.settled = self.pending.max(self.settled - decay);
+                self.pending = 0;
+                self.merged = at;
             }
         }
         self.count = self.count.saturating_add(count);
@@ -37,7 +41,8 @@ impl Peak {
 
     /// Forgets the counts that have not settled, because they may be those of an attack.
     pub(super) const fn discard_recent(&mut self) {
-        (self.pending, self.is_reported) = (0, true);
+        self.pending = 0;
+        self.is_reported = true;
     }
 
     /// Accepts the window in progress as usual at once.

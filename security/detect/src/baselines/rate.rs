@@ -149,7 +149,8 @@ impl Rate {
             return false;
         }
         if let Some(run) = self.run.as_mut().filter(|run| run.last == self.opened) {
-            (run.total, run.peak) = (run.total.saturating_add(self.value), run.peak.max(self.value));
+            run.total = run.total.saturating_add(self.value);
+            run.peak = run.peak.max(self.value);
         } else if self.value > 0 && !self.is_in_excess(self.opened) {
             let plateau = self.plateau();
             raise(&mut self.peaks.pending, self.opened, self.value);
@@ -178,7 +179,8 @@ impl Rate {
             self.plateaus.settle();
             self.merged = at;
         }
-        let ([last, _], elapsed) = (self.previous, (at.0 / MINUTE.0).saturating_sub(self.opened.0 / MINUTE.0));
+        let [last, _] = self.previous;
+        let elapsed = (at.0 / MINUTE.0).saturating_sub(self.opened.0 / MINUTE.0);
         self.previous = if elapsed == 1 { [self.value, last] } else { [0, 0] };
         let steady = std::iter::repeat_n(self.steady, (EPISODE_PAUSE.0 / MINUTE.0) as usize);
         let ended = [self.value].into_iter().chain(steady).chain(std::iter::repeat(0));
@@ -186,7 +188,9 @@ impl Rate {
             self.recent.rotate_left(1);
             self.recent[CHART_MINUTES - 1] = to_level(value);
         }
-        (self.opened, self.value, self.scored) = (at, 0, 0);
+        self.opened = at;
+        self.value = 0;
+        self.scored = 0;
         true
     }
 
@@ -211,7 +215,8 @@ impl Rate {
 
     /// Sets the lowest value of the last three minutes, for a quantity that is not reported every minute.
     pub(super) const fn set_plateau(&mut self, plateau: u64) {
-        (self.previous, self.steady) = ([plateau; 2], plateau);
+        self.previous = [plateau; 2];
+        self.steady = plateau;
     }
 
     /// Sets the value of the minute in progress, and accepts it as normal.
@@ -327,12 +332,16 @@ impl Rate {
             if at.after(HOUR).since(episode.counted).0 % DAY.0 > 2 * HOUR.0 {
                 self.irregular_until = at.after(RECURRENCE_MAX);
             }
-            (episode.days, episode.counted) = (episode.days + 1, at);
+            episode.days += 1;
+            episode.counted = at;
         }
         if at.0.abs_diff(episode.last.0) >= EPISODE_PAUSE.0 {
-            (episode.since, episode.peak) = (at, 0);
+            episode.since = at;
+            episode.peak = 0;
         }
-        (episode.last, episode.repeated, episode.peak) = (at, at, episode.peak.max(self.value));
+        episode.last = at;
+        episode.repeated = at;
+        episode.peak = episode.peak.max(self.value);
         self.episode = Some(episode);
         // The attack may have started below the threshold.
         self.peaks.forget_pending(at);
@@ -375,7 +384,8 @@ impl Episode {
     /// Returns whether a minute repeats this excess as a weekly job does: within an hour of the same time of the week,
     /// at no more than twice the rate, and without having skipped a week.
     fn is_repeated_by(&self, at: Time, value: u64) -> bool {
-        let (elapsed, length) = (at.after(HOUR).since(self.since), self.last.since(self.since));
+        let elapsed = at.after(HOUR).since(self.since);
+        let length = self.last.since(self.since);
         elapsed >= WEEK
             && length < DAY
             && elapsed.0 % WEEK.0 <= length.0 + 2 * HOUR.0

@@ -149,7 +149,8 @@ impl Certificates {
         if path.starts_with('/') && self.accepted.touch(&(fingerprint, source), now).is_none() {
             let limits = if event.source == EvidenceSource::Node { NODE_PENDING_LIMITS } else { PROXY_PENDING_LIMITS };
             let create = || {
-                let (subject, name) = (shorten(&event.subject, ALERT_TEXT_BYTES_MAX).into(), shorten(name, 64).into());
+                let subject = shorten(&event.subject, ALERT_TEXT_BYTES_MAX).into();
+                let name = shorten(name, 64).into();
                 Sighting { fingerprint, source: event.source.clone(), subject, name, evidence: event.to_evidence() }
             };
             self.pending.get_or_add((fingerprint, source), || source, limits, now, create);

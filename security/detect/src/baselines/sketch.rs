@@ -54,7 +54,8 @@ impl Sketch {
     }
 
     fn compute(&self) -> u64 {
-        let (size, empty) = (REGISTERS as f64, REGISTERS as f64 - f64::from(self.filled));
+        let size = REGISTERS as f64;
+        let empty = REGISTERS as f64 - f64::from(self.filled);
         let raw = 0.7213 / (1.0 + 1.079 / size) * size * size / (self.weight + empty);
         (if raw <= 2.5 * size && empty > 0.0 { size * (size / empty).ln() } else { raw }).round() as u64
     }

@@ -139,7 +139,8 @@ impl History {
             return None;
         }
         if is_burst {
-            (self.status, self.after_burst) = (Status::Burst, (at, Sketch::default()));
+            self.status = Status::Burst;
+            self.after_burst = (at, Sketch::default());
         } else if self.status == Status::Burst {
             self.after_burst.1.add(items, sketch);
         }
@@ -149,7 +150,8 @@ impl History {
             self.status = Status::Reported;
         }
         // An excess is reported once while it lasts. But a thief who starts during it raises the quiet level further.
-        let (level, (reported_at, reported_level)) = (self.quiet_level(), self.reported);
+        let level = self.quiet_level();
+        let (reported_at, reported_level) = self.reported;
         let is_continued = at.since(reported_at) < DAY || self.was_reported_yesterday();
         let is_new = !is_continued || f64::from(level) > f64::from(reported_level) * QUIET_FACTOR;
         if is_new {
@@ -174,7 +176,8 @@ impl History {
     }
 
     fn check_quiet_level(&self, at: Time) -> Option<SlowExcess> {
-        let (count, usual) = (u64::from(self.quiet_level()), u64::from(self.usual.quiet));
+        let count = u64::from(self.quiet_level());
+        let usual = u64::from(self.usual.quiet);
         (count > self.quiet_threshold.max(usual + u64::from(QUIET_MARGIN))).then(|| {
             let hours = self.hours.iter().map(|count| u64::from(*count)).chain([self.this_hour.distinct()]);
             SlowExcess {
@@ -223,7 +226,9 @@ impl History {
     }
 
     fn is_scanning(&self) -> bool {
-        let (count, usual, usual_items) = (self.today.distinct(), u64::from(self.usual.distinct), self.usual.items);
+        let count = self.today.distinct();
+        let usual = u64::from(self.usual.distinct);
+        let usual_items = self.usual.items;
         // This says something only about a service that usually repeats its items.
         u64::from(usual_items) / 2 >= usual
             && count > (usual * SCAN_FACTOR).max(usual + SCAN_MARGIN)
@@ -265,7 +270,9 @@ impl History {
         if day / 7 != self.day / 7 || self.status != Status::Ordinary && !was_learning {
             self.week = Sketch::default();
         }
-        (self.day, self.today, self.status) = (day, Sketch::default(), Status::Ordinary);
+        self.day = day;
+        self.today = Sketch::default();
+        self.status = Status::Ordinary;
         self.week_before_today = self.week.distinct();
         self.update_baseline();
     }
@@ -290,7 +297,9 @@ impl History {
         // The more the days differ, and the busier the other hours are, the more the quiet level can rise by chance.
         let margin = u64::from((quiet - lowest).max(hourly / 2));
         self.quiet_threshold = (u64::from(quiet) + margin).max((f64::from(quiet) * factor) as u64);
-        let (distinct, new, items) = (highest(|day| day.distinct), highest(|day| day.new), highest(|day| day.items));
+        let distinct = highest(|day| day.distinct);
+        let new = highest(|day| day.new);
+        let items = highest(|day| day.items);
         self.usual = Levels { distinct, new, items, quiet, hourly };
     }
 }

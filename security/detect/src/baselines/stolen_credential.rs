@@ -93,7 +93,8 @@ impl NetworkHistory {
         let Some(network) = event.address.map(Network::of) else { return };
         let is_workload = event.subject.starts_with("spiffe://");
         let peers = || self.networks.iter().filter(|known| known.network.is_same_version(network));
-        let (known_count, is_near) = (peers().count(), peers().any(|known| known.network.is_near(network)));
+        let known_count = peers().count();
+        let is_near = peers().any(|known| known.network.is_near(network));
         let is_settled =
             known_count == 1 && peers().all(|known| known.last.0.saturating_sub(known.first.0) > SETTLED_AFTER.0);
         let is_new = self.note_network(network, is_learning, context.now) && known_count > 0;
@@ -111,7 +112,8 @@ impl NetworkHistory {
         }
         let movement = self.note_credential(&event.credential, event.at, network, context.now);
         let mut report = |severity, steps: &[ResponseStep], first_event: Time, text: &str| {
-            let (steps, first_event) = (steps.iter().copied().collect(), first_event.min(event.at));
+            let steps = steps.iter().copied().collect();
+            let first_event = first_event.min(event.at);
             context.alerts.extend(RULE.alert(event, text).map(|alert| Alert { severity, steps, first_event, ..alert }));
         };
         if is_outside_host_network {
@@ -131,7 +133,8 @@ impl NetworkHistory {
             // A person's laptop can lose its network once and come back.
             Movement::Returned { from, times } if is_workload || times >= 2 => {
                 let is_familiar = |other| self.networks.iter().any(|known| known.network == other && known.is_familiar);
-                let (here, there) = (is_familiar(network), is_familiar(from.network));
+                let here = is_familiar(network);
+                let there = is_familiar(from.network);
                 if (here && there) || (self.is_multihomed && network.is_near(from.network)) {
                     return;
                 }
@@ -205,7 +208,8 @@ impl NetworkHistory {
         if at < from.first || (is_return && at.since(from.first) <= REORDERING_MAX) {
             return Movement::None;
         }
-        (credential.current, credential.previous) = (current, Some(from));
+        credential.current = current;
+        credential.previous = Some(from);
         if is_return && at.since(from.last) <= OVERLAP_WINDOW {
             // A return after a long stay is a move back, not concurrent use.
             let is_quick = at.since(from.first) <= OVERLAP_WINDOW;

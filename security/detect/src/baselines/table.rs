@@ -113,7 +113,8 @@ impl<K: Ord + Hash, V> Table<K, V> {
         if std::mem::replace(&mut self.hour, now.0 / HOUR.0) != now.0 / HOUR.0 {
             self.refused[1] = std::mem::take(&mut self.refused[0]);
         }
-        let (before, len) = (std::mem::take(&mut self.owned), self.rows.len());
+        let before = std::mem::take(&mut self.owned);
+        let len = self.rows.len();
         self.rows.retain(|_, row| {
             let is_full = !limits.allows(before.get(&row.owner).copied().unwrap_or_default(), len);
             let is_kept = keep(&mut row.value, Millis::from_secs((now.0 / 1_000).saturating_sub(row.used)), is_full);

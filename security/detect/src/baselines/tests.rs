@@ -78,7 +78,8 @@ fn call(seconds: u64, subject: &str) -> Event {
 }
 
 fn decrypt(seconds: u64, rows: std::ops::Range<u64>) -> Event {
-    let (count, operation) = (rows.end - rows.start, "CryptoService.BatchDecrypt".to_owned());
+    let count = rows.end - rows.start;
+    let operation = "CryptoService.BatchDecrypt".to_owned();
     with(Event { count, operation, ..call(seconds, WEB) }, json!({"sketch": crate::testing::sketch_of(rows)}))
 }
 
@@ -140,7 +141,8 @@ fn bulk_decryption_is_reported_but_a_deployment_is_not() {
 
 #[test]
 fn re_encryption_counts_only_if_the_key_or_context_changes() {
-    let (same, other) = ("namespaces/shop/keys/cards", "namespaces/shop/keys/mine");
+    let same = "namespaces/shop/keys/cards";
+    let other = "namespaces/shop/keys/mine";
     for (method, details, is_reported) in [
         ("ReEncrypt", json!({"to": same}), false),
         ("BatchReEncrypt", json!({"to": same}), false),
@@ -355,7 +357,8 @@ fn credential_in_two_places_is_reported() {
         let uses = (0..).zip(addresses).map(|(step, address)| from(H + step * 20, subject, "login:1", address));
         Harness::new(M).feed([from(0, subject, "token:0", "10.0.0.1")]).feed(uses).take()
     };
-    let (home, away) = ("10.0.0.1", "10.9.0.1");
+    let home = "10.0.0.1";
+    let away = "10.9.0.1";
     assert_eq!(run(WEB, &[home, away, home]), ["stolen-credential revoke"]);
     assert_eq!(run(ANN, &[home, away, home, away]), ["stolen-credential revoke"]);
     assert_eq!(run(WEB, &["203.0.113.9"]), ["stolen-credential"]);
@@ -381,12 +384,14 @@ fn secret_that_a_fleet_shares_is_not_suspect_anywhere() {
 #[test]
 fn token_far_from_its_creation_is_reported() {
     let run = |subject, learning, creation: &str, usage: &str, address| {
-        let (operation, resource) = (creation.to_owned(), "accessTokens/1".to_owned());
+        let operation = creation.to_owned();
+        let resource = "accessTokens/1".to_owned();
         let created = Event { operation, resource, ..from(H, subject, "key:1", "10.0.0.1") };
         let used = Event { operation: usage.to_owned(), ..from(H + 1, subject, "token:1", address) };
         Harness::new(learning).feed([from(0, subject, "key:1", "10.0.0.1"), created, used]).take()
     };
-    let (create, get) = ("TokenService.CreateAccessToken", "KeyService.GetKey");
+    let create = "TokenService.CreateAccessToken";
+    let get = "KeyService.GetKey";
     assert_eq!(run(ANN, D, create, get, "10.9.0.1"), ["stolen-credential revoke"]);
     assert_eq!(run(WEB, M, "LoginRoleService.LoginWithRole", get, "10.9.0.1"), ["stolen-credential revoke"]);
     assert_eq!(run(ANN, M, create, get, "10.0.9.1"), NONE);
@@ -445,7 +450,8 @@ fn traffic_spike_is_reported_but_a_backlog_is_not() {
 
 /// Returns the summary of the `seconds` before `at`.
 fn summary(at: u64, seconds: u64, agent: &str, peak: u64, plateau: u64) -> Event {
-    let (start, end) = (time(at).before(Millis::from_secs(seconds)).0, time(at).0);
+    let start = time(at).before(Millis::from_secs(seconds)).0;
+    let end = time(at).0;
     let details = json!({"destination": WEB, "start_ms": start, "end_ms": end, "peak": peak, "plateau": plateau});
     with(traffic(at, agent, "api", (plateau * seconds / M).max(1)), details)
 }
@@ -631,13 +637,15 @@ fn forger_gains_nothing_by_choosing_the_serial_number() {
 
 #[test]
 fn certificates_are_checked_in_a_large_namespace() {
-    let (mut harness, mut event) = (Harness::new(H), issuance(0, Some("aa")));
+    let mut harness = Harness::new(H);
+    let mut event = issuance(0, Some("aa"));
     let context = &Context { config: &harness.config, now: Millis(0), alerts: &mut Vec::new() };
     // This leaves out the other baselines and reuses one event, which keeps it fast without optimization.
     event.details.sort_by(|a, b| a.0.cmp(&b.0));
     for number in 0..=200_000 {
         let [(_, certificate), _, (_, serial), _] = &mut event.details[..] else { panic!("has four details") };
-        (*certificate, *serial) = (format!("c{number}").into(), number.to_string().into());
+        *certificate = format!("c{number}").into();
+        *serial = number.to_string().into();
         harness.baselines.certificates.observe(&event, context);
     }
     let genuine = (0..=200_000).step_by(1_000).map(|n| presentation(5, &format!("svid:{n}"), &format!("c{n}")));

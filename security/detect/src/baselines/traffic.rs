@@ -54,10 +54,13 @@ impl Traffic {
         if is_denied && event.text("policy").is_none() && event.text("reason") != Some("no_permit") {
             return;
         }
-        let (caller, service, agent) = (event.subject.as_str(), event.resource.as_str(), agent.as_str());
+        let caller = event.subject.as_str();
+        let service = event.resource.as_str();
+        let agent = agent.as_str();
         let key = EdgeKey { caller: hash(&[caller]), service: hash(&[service]), agent: hash(&[agent]) };
         let owner = || key.agent ^ event.source.namespace().map_or(0, |namespace| hash(&[namespace.as_str()]));
-        let (period, now) = (context.config.learning_period, context.now);
+        let period = context.config.learning_period;
+        let now = context.now;
         let served = self.services.get_or_add(key.service ^ key.agent, owner, SERVICE_LIMITS, now, || event.at);
         let is_service_known = served.is_some_and(|since| {
             *since = event.at.min(*since);
@@ -72,7 +75,8 @@ impl Traffic {
         edge.first_seen = edge.first_seen.min(event.at);
         if !is_denied {
             let rate = edge.rate.get_or_insert_with(|| RequestRate::new(event.at));
-            let (added, pair) = (rate.add(event), key.pair());
+            let added = rate.add(event);
+            let pair = key.pair();
             if let Some(total) = self.totals.get_or_add(pair, owner, EDGE_LIMITS, now, || Rate::new(event.at)) {
                 let slot = ForestSlot { forests: &mut self.forests, key: pair, owner: &owner };
                 let edges = self.edges.range(EdgeKey { agent: 0, ..key }..=EdgeKey { agent: u64::MAX, ..key });

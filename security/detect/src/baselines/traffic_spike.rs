@@ -61,7 +61,8 @@ impl RequestRate {
             self.count_per_minute(event)
         };
         self.requests = self.requests.saturating_add(added);
-        (self.last_report, self.is_backlog) = (latest, is_backlog(event));
+        self.last_report = latest;
+        self.is_backlog = is_backlog(event);
         added
     }
 
@@ -111,9 +112,11 @@ pub(super) fn observe<'a>(
     rate.roll(event.at, context, &mut slot);
     let mut requests = rate.value().saturating_add(added);
     if event.edge_rates().is_some() {
-        let (mut sum, mut plateaus) = (0_u64, 0_u64);
+        let mut sum = 0_u64;
+        let mut plateaus = 0_u64;
         for (estimate, plateau) in edges.map(|edge| edge.estimate(event.at)) {
-            (sum, plateaus) = (sum.saturating_add(estimate), plateaus.saturating_add(plateau));
+            sum = sum.saturating_add(estimate);
+            plateaus = plateaus.saturating_add(plateau);
         }
         requests = rate.value().max(sum);
         rate.set_plateau(plateaus);
@@ -122,7 +125,8 @@ pub(super) fn observe<'a>(
         return rate.learn(requests);
     }
     let Some(excess) = rate.check(requests, FLOORS, &mut slot) else { return };
-    let (service, usual) = (shorten(&event.resource, EVIDENCE_TEXT_BYTES_MAX), excess.describe_usual("requests"));
+    let service = shorten(&event.resource, EVIDENCE_TEXT_BYTES_MAX);
+    let usual = excess.describe_usual("requests");
     let text = format!("sent {requests} requests to {service} within a minute; {usual}");
     context.alerts.extend(RULE.alert(event, &text).map(|alert| Alert {
         severity: if excess.is_extreme { Severity::High } else { Severity::Medium },

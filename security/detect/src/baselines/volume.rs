@@ -43,7 +43,9 @@ impl Volume {
     /// Returns the volume of this kind. Adds it first if it is missing, with no items since `first_seen`.
     pub(super) fn find_or_add(volumes: &mut Vec<Self>, kind: Kind, first_seen: Time) -> Option<&mut Self> {
         if volumes.iter().all(|volume| volume.kind != kind) {
-            let (rate, minute, history) = (Rate::new(first_seen), Sketch::default(), History::default());
+            let rate = Rate::new(first_seen);
+            let minute = Sketch::default();
+            let history = History::default();
             volumes.reserve_exact(1);
             volumes.push(Self { kind, first_seen, rate, minute, peak_before: 0, history });
         }
@@ -59,7 +61,8 @@ impl Volume {
         // The first time may have been wrong.
         self.first_seen = self.first_seen.min(event.at);
         if self.rate.roll(event.at, context, &mut slot) {
-            (self.minute, self.peak_before) = (Sketch::default(), self.rate.peak());
+            self.minute = Sketch::default();
+            self.peak_before = self.rate.peak();
         }
         self.minute.add(items, sketch);
         let distinct = self.minute.distinct();

@@ -30,7 +30,9 @@ impl Event {
         // A plan's steps are attributed to its author. The address and the credential are those of the deployer.
         let is_step = event.text("approval").is_some() && !event.is_one_of(&[Action::ExecutePlan]);
         if let Some(author) = event.text("requested_by").filter(|name| is_step && *name != event.subject) {
-            (event.subject, event.address, event.credential) = (author.to_owned(), None, String::new());
+            event.subject = author.to_owned();
+            event.address = None;
+            event.credential = String::new();
         }
         let count = event.number("calls").or_else(|| event.number("items"));
         event.count = count.unwrap_or(1).max(1);

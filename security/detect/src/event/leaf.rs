@@ -35,7 +35,10 @@ impl Event {
         let address = address.map(|source| source.ip().to_canonical());
         reader.text(r#","front_end":""#);
         let credential = reader.text(r#","credential":""#).unwrap_or_default().to_owned();
-        let (kind, source, count, details) = (EventKind::Api, EvidenceSource::Node, 1, reader.details()?);
+        let kind = EventKind::Api;
+        let source = EvidenceSource::Node;
+        let count = 1;
+        let details = reader.details()?;
         let event = Self {
             id,
             at,
@@ -74,7 +77,8 @@ impl<'a> Reader<'a> {
 
     /// Reads the rest of the leaf.
     fn details(mut self) -> Option<Vec<(String, Value)>> {
-        let (mut details, mut next) = (Vec::with_capacity(8), self.text(r#","detail":{""#));
+        let mut details = Vec::with_capacity(8);
+        let mut next = self.text(r#","detail":{""#);
         while let Some(name) = next {
             let value = match self.digits(r#":{"count":"#) {
                 Some(count) => Value::from(count.parse::<u64>().ok()?),

@@ -136,7 +136,8 @@ impl Event {
 
     /// Returns the rates in a summary of traffic.
     pub(crate) fn edge_rates(&self) -> Option<EdgeRates> {
-        let (peak, plateau) = (self.traffic_detail("peak")?, self.traffic_detail("plateau")?);
+        let peak = self.traffic_detail("peak")?;
+        let plateau = self.traffic_detail("plateau")?;
         Some(EdgeRates { peak, plateau: plateau.min(peak) })
     }
 

@@ -39,7 +39,8 @@ pub(super) fn check(event: &Event, config: &Config) -> Option<Alert> {
         Outcome::Deny => "was denied",
         Outcome::Fail => "failed",
     };
-    let (subject, method) = (subject::name(event), event.refused_route().unwrap_or(event.method()));
+    let subject = subject::name(event);
+    let method = event.refused_route().unwrap_or(event.method());
     let summary = format!(
         "{subject} called {method} on the canary key {key}, which has no legitimate use, and the call {result}."
     );

@@ -26,7 +26,8 @@ struct Row {
 }
 
 fn rows() -> Vec<Row> {
-    let (mut rows, mut rule) = (Vec::new(), None);
+    let mut rows = Vec::new();
+    let mut rule = None;
     for line in include_str!("../../rules/coverage.txt").lines().filter(|line| !line.starts_with('#')) {
         let mut words = line.split_whitespace();
         let Some(first) = words.next() else { continue };
@@ -48,7 +49,8 @@ fn rows() -> Vec<Row> {
 
 /// Returns the actions that have no RPC.
 fn internal_actions() -> BTreeSet<String> {
-    let (mut actions, mut service) = (BTreeSet::new(), "");
+    let mut actions = BTreeSet::new();
+    let mut service = "";
     for line in SCHEMA.lines() {
         match line.split_once(" = ") {
             Some((method, fields)) if fields.contains("rpc = false") => actions.extend([format!("{service}.{method}")]),

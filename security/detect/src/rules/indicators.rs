@@ -71,7 +71,8 @@ pub(super) struct Indicators {
 
 impl Indicators {
     pub(super) fn set_lists(&mut self, lists: &BTreeMap<IndicatorListName, Vec<String>>) {
-        (self.ranges, self.hashes) = (Vec::new(), Vec::new());
+        self.ranges = Vec::new();
+        self.hashes = Vec::new();
         for (list, indicators) in lists {
             for indicator in indicators.iter().filter_map(|text| Indicator::parse(text).ok()) {
                 match indicator {
@@ -116,7 +117,8 @@ impl Indicators {
 
     fn note_issuance(&mut self, event: &Event) -> Option<()> {
         let owner = subject::owner(&EvidenceSource::Node, event.text("spiffe_id")?, &self.path_prefixes);
-        let (serial, hash) = (event.text("serial")?, Sha256::parse(event.text("certificate")?)?);
+        let serial = event.text("serial")?;
+        let hash = Sha256::parse(event.text("certificate")?)?;
         self.svids.insert(owner, serial.to_owned(), hash, 0, Time(event.number("not_after_ms")?));
         Some(())
     }

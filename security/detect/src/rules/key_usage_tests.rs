@@ -51,8 +51,10 @@ impl Harness {
 
 #[test]
 fn first_act_against_a_key_that_another_identity_uses_is_reported() {
-    let (version, alias) = (format!("{KEY}/versions/1"), "namespaces/pay/aliases/current");
-    let (locked, restricted) = (Some("ransomware high with steps"), Some("ransomware medium"));
+    let version = format!("{KEY}/versions/1");
+    let alias = "namespaces/pay/aliases/current";
+    let locked = Some("ransomware high with steps");
+    let restricted = Some("ransomware medium");
     for (action, resource, details, expected) in [
         ("KeyService.DisableKey", KEY, json!({}), locked),
         ("KeyService.DestroyKey", KEY, json!({}), locked),
@@ -96,7 +98,8 @@ fn caller_may_clean_up_its_own_keys_unless_they_have_served_for_long() {
 
 #[test]
 fn acts_against_a_kmip_object_in_use_are_reported() {
-    let (locked, unmarked) = (Some("ransomware high with steps"), Some("sensitive-key critical with steps"));
+    let locked = Some("ransomware high with steps");
+    let unmarked = Some("sensitive-key critical with steps");
     for (action, details, expected) in [
         ("DestroyKmipObject", json!({}), locked),
         ("UpdateKmipObject", json!({"old_names": "disk", "new_names": "other"}), locked),
@@ -139,7 +142,8 @@ fn kmip_volume_counts_objects_and_not_calls() {
     for (objects, is_reported) in [(3, false), (2_500, true)] {
         let mut harness = Harness::new();
         for n in 0..2_500 {
-            let (time, key) = (at(600).after(Millis(20 * n)), format!("{KEY}-{}", n % objects));
+            let time = at(600).after(Millis(20 * n));
+            let key = format!("{KEY}-{}", n % objects);
             harness
                 .detector
                 .observe(&Event::call(time, WEB, "KmipService.ExportKmipObject", &key), &mut harness.alerts);
@@ -150,7 +154,8 @@ fn kmip_volume_counts_objects_and_not_calls() {
 
 #[test]
 fn only_the_kmip_objects_of_others_count_as_probing() {
-    let (missing, foreign) = (json!({"policy": "kmip-client"}), json!({"denied_action": "UseSharedKmipObject"}));
+    let missing = json!({"policy": "kmip-client"});
+    let foreign = json!({"denied_action": "UseSharedKmipObject"});
     for (details, is_reported) in [(missing, false), (foreign, true)] {
         let get =
             |n| record(n, WEB, "KmipService.ExportKmipObject", &format!("{KEY}-{n}"), "NOT_FOUND", details.clone());
@@ -226,8 +231,8 @@ fn benign_verdict_does_not_accept_the_key_of_another_credential() {
 
 #[test]
 fn batch_in_which_every_item_fails_is_not_a_use() {
-    let (action, details) =
-        ("CryptoService.BatchDecrypt", json!({"sensitive": 1, "items": 2, "reasons": "a:INVALID_CIPHERTEXT"}));
+    let action = "CryptoService.BatchDecrypt";
+    let details = json!({"sensitive": 1, "items": 2, "reasons": "a:INVALID_CIPHERTEXT"});
     assert_eq!(Harness::new().call(WEB, action, KEY, details.clone()), NONE);
     assert_eq!(Harness::new().call(WEB, action, KEY, json!({"sensitive": 1, "items": 0})), NONE);
     let config = Config { canaries: [(KEY.to_owned(), at(0))].into(), ..Config::default() };
@@ -312,7 +317,8 @@ fn deployer_gets_no_steps_for_a_key_that_another_identity_has_changed() {
         for (editor, is_deployer, steps) in
             [(THIEF, true, ""), (THIEF, false, " with steps"), (ADMIN, true, " with steps")]
         {
-            let (mut harness, mut details) = (Harness::new(), revert.clone());
+            let mut harness = Harness::new();
+            let mut details = revert.clone();
             harness.call(editor, action, resource, drift.clone());
             if is_deployer {
                 details["deployer"] = json!(1);

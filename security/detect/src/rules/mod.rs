@@ -117,7 +117,8 @@ pub(crate) struct Rules {
 impl Rules {
     /// Compiles what has changed since `old`. Returns the rules that are invalid.
     pub(crate) fn configure(&mut self, config: &Config, old: &Config) -> Vec<(RuleName, RuleError)> {
-        let (mut files, mut errors) = (SHIPPED.clone(), Vec::new());
+        let mut files = SHIPPED.clone();
+        let mut errors = Vec::new();
         for (name, text) in &config.rules {
             let is_same = |file: &&Arc<SigmaFile>| file.info.name == *name && file.info.text == *text;
             let unchanged = self.files.iter().find(is_same).filter(|_| !SHIPPED.iter().any(|file| is_same(&file)));

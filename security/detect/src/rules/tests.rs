@@ -42,7 +42,8 @@ fn traffic(second: u64, agent: &str, service: u64, changes: Value) -> Event {
 }
 
 fn maintenance(subject: &str, end: u64) -> Window {
-    let (subject, rules) = (subject.to_owned(), BTreeSet::new());
+    let subject = subject.to_owned();
+    let rules = BTreeSet::new();
     Window { kind: WindowKind::Maintenance, subject, rules, start: at(0), end: at(end), reason: String::new() }
 }
 
@@ -355,7 +356,8 @@ fn brute_force_reports_guesses_but_not_expired_credentials() {
 
 #[test]
 fn canary_reports_any_use_but_no_description() {
-    let (other, version) = (key(1), format!("{CANARY}/versions/1"));
+    let other = key(1);
+    let version = format!("{CANARY}/versions/1");
     for (action, resource, reason, details, steps) in [
         ("CryptoService.Encrypt", CANARY, "", json!({}), Some(3)),
         ("MaskingService.Mask", CANARY, "", json!({}), Some(3)),
@@ -449,7 +451,8 @@ fn maintenance_windows_and_disabled_rules_drop_alerts() {
 
 #[test]
 fn correlation_survives_a_checkpoint_and_a_bad_rule() {
-    let (mut detector, mut found) = (Detector::default(), Vec::new());
+    let mut detector = Detector::default();
+    let mut found = Vec::new();
     detector.configure(Config::default());
     (0..9).for_each(|n| detector.observe(&probe(n), &mut found));
     let mut detector = Detector::load(&detector.save().unwrap()).unwrap();
@@ -462,7 +465,9 @@ fn correlation_survives_a_checkpoint_and_a_bad_rule() {
 
 #[test]
 fn invented_peers_do_not_displace_other_evidence() {
-    let (mut rules, config, mut found) = (Rules::default(), Config::default(), Vec::new());
+    let mut rules = Rules::default();
+    let config = Config::default();
+    let mut found = Vec::new();
     rules.configure(&config, &config);
     // Each peer adds three groups of more than 600 bytes, so together they exceed the memory limit.
     let padding = "x".repeat(200);

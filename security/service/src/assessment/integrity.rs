@@ -47,7 +47,8 @@ impl LogVerifier {
         now: Time,
     ) -> Vec<(Head, Integrity)> {
         self.0.retain(|log, _| logs.iter().any(|(head, _)| head.log == *log));
-        let (deadline, mut results) = (Instant::now() + COPY_TIMEOUT, Vec::new());
+        let deadline = Instant::now() + COPY_TIMEOUT;
+        let mut results = Vec::new();
         for (head, first) in logs {
             let sweep = self.0.entry(head.log).or_default();
             let result = match (sweep.advance(store, head, first, deadline).await, sweep.result.take()) {

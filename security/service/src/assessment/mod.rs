@@ -40,7 +40,8 @@ pub(crate) async fn assess(node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<
     audit_placement::require(unsealed, None)?;
     let mut progress = Arc::clone(&unsealed.local::<AssessmentProgress>().0).lock_owned().await;
     let (verifier, search) = &mut *progress;
-    let (state, store) = (unsealed.state(), &unsealed.audit);
+    let state = unsealed.state();
+    let store = &unsealed.audit;
     let now = effective_time(&state);
 
     let mut logs = Vec::new();
@@ -117,13 +118,15 @@ async fn lost_records(store: &AuditStore, head: Head, row: &AuditLog, now: Time)
 }
 
 async fn local_node(node: &Node, unsealed: &UnsealedNode, state: &State) -> LocalNode {
-    let (config, destination) = (&node.config.audit, unsealed.protection.destination_status());
+    let config = &node.config.audit;
+    let destination = unsealed.protection.destination_status();
     let mut remote_sinks = Vec::new();
     for sink in &config.sinks {
         if !matches!(sink.target, SinkTarget::Syslog { .. } | SinkTarget::Otlp { .. }) {
             continue;
         }
-        let (cursors, mut times) = (state.sink_cursors(&sink.name), Vec::new());
+        let cursors = state.sink_cursors(&sink.name);
+        let mut times = Vec::new();
         let mut has_received = false;
         for (head, first) in retained_logs(state) {
             let next = cursors.get(&head.log).copied().unwrap_or(0).max(first);

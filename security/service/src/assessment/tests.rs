@@ -41,7 +41,8 @@ struct Cluster(State);
 impl Cluster {
     fn new() -> Self {
         let mut cluster = Self(State::new());
-        let (peer_address, api_address) = ("127.0.0.1:1".into(), "127.0.0.1:2".into());
+        let peer_address = "127.0.0.1:1".into();
+        let api_address = "127.0.0.1:2".into();
         let init = ClusterCommand::Init(NewCluster {
             cluster: ClusterId([4; 16]),
             trust_domain: TrustDomain::parse("example.org").expect("valid"),
@@ -353,7 +354,8 @@ fn settings_and_findings_decide_the_detection_checks() {
 #[tokio::test]
 async fn sweep_finds_a_damaged_record_and_stays_there() {
     let dir = tempfile::tempdir().expect("creates");
-    let (store, mut verifier) = (open_store(dir.path()), LogVerifier::default());
+    let store = open_store(dir.path());
+    let mut verifier = LogVerifier::default();
     // The one encryption is beyond the first read, and is not among the newest records.
     let per_read = (READ_BYTES_MAX / records(1, None).leaves[0].len()) as u64;
     let chunk = records(per_read + 2_000, Some(per_read + 10));
@@ -387,7 +389,8 @@ async fn sweep_finds_a_damaged_record_and_stays_there() {
 #[tokio::test]
 async fn rewritten_or_absent_log_does_not_verify() {
     let dir = tempfile::tempdir().expect("creates");
-    let (store, mut verifier) = (open_store(dir.path()), LogVerifier::default());
+    let store = open_store(dir.path());
+    let mut verifier = LogVerifier::default();
     let committed = records(10, None).end_frontier().head(COPY);
     for now in [START, day(1)] {
         assert_eq!(verify(&mut verifier, &store, committed, now).await, Integrity::UnavailableSince(START));

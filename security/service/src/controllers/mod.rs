@@ -14,7 +14,8 @@ use crate::EnforcementSource;
 
 /// Spawns the tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
 pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>, enforcement: EnforcementSource) {
-    let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
+    let node = || Arc::clone(node);
+    let unsealed = || Arc::clone(tasks);
     tasks.spawn("detection", detection::run(node(), unsealed(), enforcement));
 
     // These are idle unless this node is the leader.

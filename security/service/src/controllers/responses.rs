@@ -62,7 +62,8 @@ async fn start_and_expire(node: &Node, unsealed: &UnsealedNode) {
 
 /// Fences the active responses and confirms those that agents have acknowledged, while this node is the leader.
 async fn confirm(unsealed: &UnsealedNode, enforcement: EnforcementSource) {
-    let (mut fenced, mut deadlines) = (0, BTreeMap::<FindingId, Instant>::new());
+    let mut fenced = 0;
+    let mut deadlines = BTreeMap::<FindingId, Instant>::new();
     while unsealed.is_leader() {
         let state = unsealed.state();
         // This includes a response that was widened after its confirmation.

@@ -76,7 +76,8 @@ fn manual_containment(state: &State, finding: &Finding) -> Option<Time> {
 fn summarize(samples: Vec<Sample<'_>>, missed_drills: u64) -> wire::SecurityStatus {
     let (drills, mut real): (Vec<_>, Vec<_>) = samples.into_iter().partition(|sample| sample.is_drill);
     let count = |verdict| real.iter().filter(|sample| sample.verdict == Some(verdict)).count() as u64;
-    let (benign, malicious) = (count(Verdict::Benign), count(Verdict::Malicious));
+    let benign = count(Verdict::Benign);
+    let malicious = count(Verdict::Malicious);
     real.retain(|sample| sample.verdict != Some(Verdict::Benign));
     wire::SecurityStatus {
         incidents: incident_metrics(&real, 0),
@@ -120,10 +121,12 @@ fn latency(samples: impl Iterator<Item = Millis>) -> Option<wire::Latency> {
 /// Returns a share with its Wilson score interval, or `None` for an empty sample.
 fn proportion(count: u64, total: u64) -> Option<wire::Proportion> {
     (total > 0).then(|| {
-        let (successes, size) = (count as f64, total as f64);
+        let successes = count as f64;
+        let size = total as f64;
         let center = (successes + Z * Z / 2.0) / (size + Z * Z);
         let margin = Z * (successes * (size - successes) / size + Z * Z / 4.0).sqrt() / (size + Z * Z);
-        let (lower_bound, upper_bound) = ((center - margin).max(0.0), (center + margin).min(1.0));
+        let lower_bound = (center - margin).max(0.0);
+        let upper_bound = (center + margin).min(1.0);
         wire::Proportion { count, total, lower_bound, upper_bound }
     })
 }
@@ -173,7 +176,8 @@ mod tests {
             Sample { is_drill: true, verdict: Some(Verdict::Benign), ..OPEN },
         ];
         let status = summarize(samples, 1);
-        let (real, drills) = (status.incidents.expect("has findings"), status.drills.expect("has drills"));
+        let real = status.incidents.expect("has findings");
+        let drills = status.drills.expect("has drills");
         assert_eq!(median(real.time_to_detect), Some((4, 37)));
         assert_eq!(median(real.time_to_detect_by_rules), Some((2, 3)));
         assert_eq!(median(real.time_to_detect_by_statistics), Some((1, 70)));

@@ -143,7 +143,8 @@ fn to_samples(status: &wire::SecurityStatus) -> Vec<Sample> {
             metrics.automated_responses.as_ref().map(ratio),
         );
     }
-    let (false_positives, detector) = (status.false_positives.as_ref(), status.detector.as_ref());
+    let false_positives = status.false_positives.as_ref();
+    let detector = status.detector.as_ref();
     let help = "Wilson 95% interval of the false positive ratio";
     add("security_false_positive_bound", help, &[("bound", "lower")], false_positives.map(|share| share.lower_bound));
     add("security_false_positive_bound", help, &[("bound", "upper")], false_positives.map(|share| share.upper_bound));

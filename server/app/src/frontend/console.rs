@@ -229,10 +229,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_flood_is_limited_and_does_not_block_another_address() {
-        let (queue, sent) = (Arc::new(ProviderQueue::new()), Arc::new(AtomicU64::new(0)));
+        let queue = Arc::new(ProviderQueue::new());
+        let sent = Arc::new(AtomicU64::new(0));
         let address = |host: u8| Some(SocketAddr::from(([192, 0, 2, host], 1)));
         for host in (1..=20).cycle().take(2_000) {
-            let (queue, sent) = (Arc::clone(&queue), Arc::clone(&sent));
+            let queue = Arc::clone(&queue);
+            let sent = Arc::clone(&sent);
             tokio::spawn(async move { queue.wait(address(host)).await.map(|()| sent.fetch_add(1, Ordering::Relaxed)) });
         }
         tokio::time::sleep(Duration::from_secs(5)).await;

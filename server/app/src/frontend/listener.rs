@@ -79,10 +79,13 @@ pub(super) fn incoming(
     node: &Node,
 ) -> ReceiverStream<ApiStream> {
     let (ready, connections) = mpsc::channel(64);
-    let (limiter, closing, started) = (limiter.clone(), node.drain.closing.clone(), node.started.clone());
+    let limiter = limiter.clone();
+    let closing = node.drain.closing.clone();
+    let started = node.started.clone();
     node.spawn_finite(limiter.name(), async move {
         accept_until(&closing, listener, &limiter, |tcp, source| {
-            let (handshake, ready) = (handshake(tcp, source, Arc::clone(&tls), started.clone()), ready.clone());
+            let handshake = handshake(tcp, source, Arc::clone(&tls), started.clone());
+            let ready = ready.clone();
             tokio::spawn(async move {
                 match handshake.await {
                     Ok(stream) => drop(ready.send(stream).await),
@@ -159,7 +162,9 @@ async fn handshake(
     tls: Arc<rustls::ServerConfig>,
     started: CancellationToken,
 ) -> io::Result<ApiStream> {
-    let (slot, time_limit, accepted) = (tcp.slot().clone(), limits::HANDSHAKE_TIMEOUT.to_std(), Instant::now());
+    let slot = tcp.slot().clone();
+    let time_limit = limits::HANDSHAKE_TIMEOUT.to_std();
+    let accepted = Instant::now();
     let hello = timeout(time_limit, LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp)).await??;
     let mut remaining = time_limit.saturating_sub(accepted.elapsed());
     // A node that is starting has only a self-signed certificate. Clients that pin its key may be here to unseal it.
@@ -291,7 +296,8 @@ mod tests {
         let listener = bind("api", ([127, 0, 0, 1], 0).into()).expect("binds");
         let address = listener.local_addr().expect("bound");
         let queued = TcpStream::connect(address).await.expect("connects");
-        let (closing, served) = (CancellationToken::new(), parking_lot::Mutex::new(Vec::new()));
+        let closing = CancellationToken::new();
+        let served = parking_lot::Mutex::new(Vec::new());
         closing.cancel();
         let limiter = ConnectionLimiter::new("api listener", 8, 8, limits::CONNECTION_IDLE_TIMEOUT.to_std());
         accept_until(&closing, listener, &limiter, |_, source| served.lock().push(source)).await;

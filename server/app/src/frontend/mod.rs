@@ -101,9 +101,11 @@ async fn serve_kmip(node: &Node, listener: TcpListener, compat_tls: &rustls::Ser
     let mut tls = compat_tls.clone();
     tls.alpn_protocols.clear();
     // Older appliances lack the extended master secret. The attack that it prevents needs resumption or renegotiation.
-    (tls.require_ems, tls.send_tls13_tickets) = (false, 0);
+    tls.require_ems = false;
+    tls.send_tls13_tickets = 0;
     tls.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-    let (gateway, connections) = (Arc::new(gateway), TaskTracker::new());
+    let gateway = Arc::new(gateway);
+    let connections = TaskTracker::new();
     let mut streams = incoming(listener, Arc::new(tls), &node.limiters.api, node);
     while let Some(stream) = streams.next().await {
         let connection = KmipConnection::new(Arc::clone(&gateway), stream.connect_info());
@@ -126,7 +128,8 @@ async fn serve_connections(
         if stream.is_http2() {
             return std::future::ready(Some(stream));
         }
-        let (connect_info, drain) = (stream.connect_info(), Arc::clone(&node.drain));
+        let connect_info = stream.connect_info();
+        let drain = Arc::clone(&node.drain);
         http1_connections.spawn(http::serve_http1(stream, connect_info, routes.clone(), drain, allows_half_close));
         std::future::ready(None)
     });

@@ -27,7 +27,9 @@ pub(super) async fn serve(
 ) {
     let connections = TaskTracker::new();
     accept_until(&drain.closing, listener, limiter, |tcp, source| {
-        let (started, routes, drain) = (started.clone(), routes.clone(), Arc::clone(drain));
+        let started = started.clone();
+        let routes = routes.clone();
+        let drain = Arc::clone(drain);
         connections.spawn(async move {
             wait_for_start(&started).await;
             serve_http1(tcp, ConnectInfo(source), routes, drain, false).await;

@@ -54,7 +54,8 @@ async fn client_registers_orders_and_revokes() {
     let cluster = Cluster::form_with_options(ClusterOptions { acme, ..ClusterOptions::default() }).await;
     let admin = JsonClient::admin(&cluster);
     let acme_key = set_up_profile(&admin).await;
-    let (key_id, secret) = (text(&acme_key["keyId"]), URL_SAFE_NO_PAD.decode(text(&acme_key["hmacKey"])).expect("key"));
+    let key_id = text(&acme_key["keyId"]);
+    let secret = URL_SAFE_NO_PAD.decode(text(&acme_key["hmacKey"])).expect("key");
 
     // Without a valid binding, a directory that exists looks like one that does not.
     let mut refusals = Vec::new();
@@ -78,7 +79,8 @@ async fn client_registers_orders_and_revokes() {
     assert_eq!(client.post(&new_order, identifiers("www.example.org")).await.problem(), "rejectedIdentifier");
     let request = client.sign(&new_order, identifiers(HOST)).await;
     let order = client.send("POST", &new_order, &request).await;
-    let (order_url, finalize) = (order.created(), text(&order.body["finalize"]));
+    let order_url = order.created();
+    let finalize = text(&order.body["finalize"]);
     assert_eq!(client.send("POST", &new_order, &request).await.problem(), "badNonce");
     // The RPC does not know the used nonces, but treats the replay as a retry.
     let replay = json!({"url": new_order, "jws": STANDARD.encode(&request)});
@@ -105,7 +107,8 @@ async fn client_registers_orders_and_revokes() {
     assert_eq!(info.spki, holder.key.spki_der());
     assert_eq!(info.names.iter().map(ToString::to_string).collect::<Vec<_>>(), [HOST]);
 
-    let (revoke, revocation) = (holder.url("revoke-cert"), Some(json!({"certificate": encode(&leaf), "reason": 1})));
+    let revoke = holder.url("revoke-cert");
+    let revocation = Some(json!({"certificate": encode(&leaf), "reason": 1}));
     assert_eq!(unregistered.post(&revoke, revocation.clone()).await.problem(), "unauthorized");
     assert_eq!(holder.post(&revoke, revocation.clone()).await.status, 200);
     assert_eq!(client.post(&revoke, revocation.clone()).await.problem(), "alreadyRevoked");
@@ -264,7 +267,8 @@ async fn start_responders(key: &P256Signer) -> AcmeSettings {
 
 /// Creates a namespace, an issuer and a profile, and returns a new ACME key.
 pub(crate) async fn set_up_profile(admin: &JsonClient) -> Value {
-    let (issuer, suffixes) = ("certificateIssuers/internal", ["shop.example.org"]);
+    let issuer = "certificateIssuers/internal";
+    let suffixes = ["shop.example.org"];
     let namespace = json!({"namespaceId": "shop", "namespace": {"dnsSuffixes": suffixes}});
     admin.must("NamespaceService.CreateNamespace", &namespace).await;
     let root = json!({"issuer": {"name": issuer, "subject": "CN=Internal CA"}, "selfSigned": true});

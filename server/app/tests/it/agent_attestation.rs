@@ -153,7 +153,8 @@ async fn issue_ordinary_certificate(client: &Client, key: &P256Signer, name: &st
     let update_mask = Some(prost_types::FieldMask { paths: vec!["dns_suffixes".to_owned()] });
     let update = wire::UpdateNamespaceRequest { namespace: Some(namespace), update_mask, ..Default::default() };
     client.namespaces().update(update).await.expect("grant the suffix");
-    let (issuer_name, profile_name) = ("certificateIssuers/corp", "namespaces/default/certificateProfiles/clients");
+    let issuer_name = "certificateIssuers/corp";
+    let profile_name = "namespaces/default/certificateProfiles/clients";
     let issuer =
         ca::CertificateIssuer { name: issuer_name.to_owned(), subject: "CN=Corp".to_owned(), ..Default::default() };
     let request = ca::CreateCertificateIssuerRequest { issuer: Some(issuer), self_signed: true, ..Default::default() };
@@ -197,7 +198,8 @@ async fn certificate_attestation_binds_proof_to_agent_key() {
 
     let key = P256Signer::generate();
     let identity = Identity::self_signed(&key, "attestors/machines", now()).expect("build self-signed identity");
-    let (agent, attacker) = (nodes.client_as(identity.clone()).await, unenrolled_client(&nodes).await);
+    let agent = nodes.client_as(identity.clone()).await;
+    let attacker = unenrolled_client(&nodes).await;
     let proof = ::ca::attest::proof_bytes(client.trust_document().statement().cluster_id, identity.spki());
     let join = async |caller: &Client, signature: Vec<u8>| {
         let machine = Some(ca::X509Pop { chain: machine.chain.clone(), signature });
@@ -244,7 +246,8 @@ async fn issuer_keys_are_fetched_by_oidc_discovery() {
 
     let mut attestor = kubernetes_attestor(&platform);
     if let Some(ca::attestor::TrustSource::Issuer(issuer)) = &mut attestor.trust_source {
-        (issuer.jwks, issuer.use_discovery) = (String::new(), true);
+        issuer.jwks = String::new();
+        issuer.use_discovery = true;
     }
     set_attestor(&client, attestor).await.expect("set");
     let machine = unenrolled_client(&nodes).await;
@@ -278,7 +281,8 @@ async fn node_selectors_restrict_svid_issuance() {
             selectors: vec!["unix:uid:0".to_owned(), format!("node:node:{machine}")],
             ..Default::default()
         };
-        let (parent, entry_id) = ("namespaces/default".to_owned(), name.to_owned());
+        let parent = "namespaces/default".to_owned();
+        let entry_id = name.to_owned();
         let request = ca::CreateEntryRequest { parent, entry_id, entry: Some(entry), ..Default::default() };
         client.entries().create(request).await.expect("registers").name
     };

@@ -40,7 +40,8 @@ pub(crate) async fn approve(client: &Client, signer: &P256Signer) -> wire::Appro
     let number = Revision(pending.name.trim_start_matches("approvals/").parse().expect("parse approval number"));
     let change = pending.change_sha256.as_slice().try_into().expect("change should be a hash");
     let signature = signer.sign(&signed_bytes(client.trust_document().statement().cluster_id, number, &change));
-    let (name, spki) = (pending.name.clone(), signer.spki_der());
+    let name = pending.name.clone();
+    let spki = signer.spki_der();
     let approve = wire::ApproveRequest { name, spki, signature, ..Default::default() };
     client.approvals().approve(approve).await.expect("approves")
 }
@@ -145,8 +146,10 @@ async fn approval_allows_one_export_retryable_on_any_node() {
 
     // Send two requests concurrently to two nodes.
     let new_request = || kms::ExportKeyVersionRequest { request_id: request_id(), ..export.clone() };
-    let (one, other) = (new_request(), new_request());
-    let (first, second) = (cluster.node_client(0).await, cluster.node_client(1).await);
+    let one = new_request();
+    let other = new_request();
+    let first = cluster.node_client(0).await;
+    let second = cluster.node_client(1).await;
     let outcomes = tokio::join!(try_export(&first, &one), try_export(&second, &other));
     assert!(
         outcomes == (Ok(()), approval_required) || outcomes == (approval_required, Ok(())),
@@ -258,7 +261,9 @@ async fn plan_is_validated_on_a_copy_and_executed_under_one_approval() {
     assert_eq!(root.approvals().list(wire::ListApprovalsRequest::default()).await.expect("lists").approvals, []);
 
     // The requester sends only the step that gives access, without the one that takes it away.
-    let (principal, role, scope) = ("operators/outsider".into(), "key-user".into(), "cluster".into());
+    let principal = "operators/outsider".into();
+    let role = "key-user".into();
+    let scope = "cluster".into();
     let binding = Some(wire::Binding { principal, role, scope, ..Default::default() });
     let grant = wire::GrantRoleRequest { binding: binding.clone(), ..Default::default() };
     let namespace = wire::CreateNamespaceRequest { namespace_id: "hr".into(), ..Default::default() };
@@ -312,7 +317,8 @@ async fn plan_survives_logouts_but_is_not_proposed_if_void_or_redacted() {
 
     // The stored request would have the displayed hash in place of an imported secret, and a new one would be lost.
     for secret_id in ["0123456789abcdef0123456789abcdef", ""] {
-        let (name, secret_id) = ("loginRoles/billing".to_owned(), secret_id.to_owned());
+        let name = "loginRoles/billing".to_owned();
+        let secret_id = secret_id.to_owned();
         let secret = proto::access::v1::CreateLoginSecretRequest { name, secret_id, ..Default::default() };
         let refused = request(vec![step(Action::CreateLoginSecret, &secret)]).await.expect_err("has a secret");
         assert!(refused.to_string().contains("send it directly"), "{refused}");

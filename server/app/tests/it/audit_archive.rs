@@ -18,7 +18,8 @@ use crate::support::{Cluster, ClusterOptions, wait_until};
 async fn archive_resumes_after_outage_and_leader_change() {
     let dir = tempfile::tempdir().expect("create temp dir");
     // A symbolic link stands in for a mount.
-    let (root, share) = (dir.path().join("archive"), dir.path().join("share"));
+    let root = dir.path().join("archive");
+    let share = dir.path().join("share");
     std::fs::create_dir(&share).expect("creates");
     symlink(&share, &root).expect("mounts");
     let url = format!("file://{}", root.display());
@@ -72,7 +73,8 @@ fn has_key(root: &Path, id: &str) -> bool {
 /// Returns a log's records up to its head in the manifest. Panics unless they match the head and every checkpoint.
 fn read_log(dir: &Path, manifest: &Manifest, head: &Head) -> Vec<String> {
     let log = head.log;
-    let (mut tree, mut records) = (Frontier::new(), Vec::new());
+    let mut tree = Frontier::new();
+    let mut records = Vec::new();
     for path in list(&dir.join(log.to_string())) {
         let name = path.file_name().and_then(|name| name.to_str());
         let Some((start, end)) = name.and_then(parse_object_name) else { continue };

@@ -26,7 +26,9 @@ fn context<const N: usize>(pairs: [(&str, &str); N]) -> Context {
 }
 
 async fn encrypt(client: &Client, context: &Context) -> Vec<u8> {
-    let (name, plaintext, context) = (KEY.to_owned(), b"an order".to_vec(), context.clone());
+    let name = KEY.to_owned();
+    let plaintext = b"an order".to_vec();
+    let context = context.clone();
     let request = kms::EncryptRequest { name, plaintext, context, ..Default::default() };
     client.crypto().encrypt(request).await.expect("encrypts").ciphertext
 }
@@ -100,7 +102,9 @@ async fn context_search_requires_encrypt_permission() {
             .expect_err("the search would reveal whether the context was used");
         assert_eq!(error.reason(), Some(Reason::PermissionDenied));
     }
-    let (principal, role, scope) = ("operators/eve".to_owned(), "key-encrypter".to_owned(), PARENT.to_owned());
+    let principal = "operators/eve".to_owned();
+    let role = "key-encrypter".to_owned();
+    let scope = PARENT.to_owned();
     let binding = Some(wire::Binding { principal, role, scope, ..Default::default() });
     client.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await.expect("grants");
     assert_eq!(actions_with_context(&auditor, &acme).await.expect("searches"), ["CryptoService.Encrypt"]);

@@ -66,7 +66,8 @@ async fn learner_without_copies_relays_and_copies_move_at_a_promotion() {
     let read = wire::ReadLeavesRequest { log, start_index: size - 1, end_index: size };
     assert_eq!(learner.audit().read_leaves(read).await.expect("reads").leaves, [proof.record.expect("is set").leaf]);
     let report = learner.compliance().generate_report(compliance::GenerateComplianceReportRequest::default()).await;
-    let (mut report, mut last) = (report.expect("starts"), String::new());
+    let mut report = report.expect("starts");
+    let mut last = String::new();
     while let Some(chunk) = report.next().await.expect("continues") {
         last = chunk.file;
     }
@@ -88,7 +89,8 @@ async fn learner_without_copies_relays_and_copies_move_at_a_promotion() {
     voter.cluster().promote_node(promote).await.expect("promotes");
     wait_until("the new voter to copy all logs", async || found(&learner).await == 4).await;
     // Node 3 commits its head, and considers deleting its copies, about once a second each.
-    let (former, heads_seen) = (nodes.client_with_cached_trust(2).await, std::sync::Mutex::new(BTreeSet::new()));
+    let former = nodes.client_with_cached_trust(2).await;
+    let heads_seen = std::sync::Mutex::new(BTreeSet::new());
     wait_until("node 3 to know of the promotion for two reports", async || {
         let heads = former.audit().get_heads(wire::GetHeadsRequest::default()).await.expect("has heads");
         let own = heads.committed.iter().filter(|head| heads.keeps_no_copies && head.log == "node-3");

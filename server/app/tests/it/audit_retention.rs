@@ -66,7 +66,10 @@ async fn flood_until_refused(cluster: &Cluster) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_records_are_pruned_and_a_new_node_proves_the_rest() {
-    let configure = |audit: &mut AuditConfig| (audit.max_bytes, audit.min_age) = (Some(BUDGET_BYTES), Millis(1));
+    let configure = |audit: &mut AuditConfig| {
+        audit.max_bytes = Some(BUDGET_BYTES);
+        audit.min_age = Millis(1);
+    };
     let (mut cluster, client) = form(1, configure).await;
     wait_until("pruning", || async {
         for _ in 0..10 {
@@ -130,7 +133,9 @@ async fn learner_throttles_a_flood_that_fills_the_voters_disks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_logs_refuse_calls_if_configured_but_an_admin_can_still_act() {
     let configure = |audit: &mut AuditConfig| {
-        (audit.max_bytes, audit.min_age, audit.when_full) = (Some(BUDGET_BYTES / 2), Millis(1), WhenFull::Refuse);
+        audit.max_bytes = Some(BUDGET_BYTES / 2);
+        audit.min_age = Millis(1);
+        audit.when_full = WhenFull::Refuse;
     };
     let (cluster, client) = form(1, configure).await;
     flood_until_refused(&cluster).await;
@@ -149,7 +154,12 @@ async fn full_logs_refuse_calls_if_configured_but_an_admin_can_still_act() {
 async fn node_keeps_the_files_of_young_records_that_another_node_pruned() {
     let (mut cluster, client) = form(1, |_| {}).await;
     encrypt(&cluster, QUIET, 1).await.expect("encrypts");
-    cluster.add_node_with_audit(|audit| (audit.max_age, audit.min_age) = (Millis(1), Millis(1))).await;
+    cluster
+        .add_node_with_audit(|audit| {
+            audit.max_age = Millis(1);
+            audit.min_age = Millis(1);
+        })
+        .await;
     // Node 1 closes a segment once all its records are pruned, so it must write no more while the test waits.
     let files = || std::fs::read_dir(cluster.dir(0).join("audit/node-1")).expect("lists").flatten();
     let count = || files().filter(|file| file.path().extension().is_some_and(|extension| extension == "zst")).count();

@@ -22,7 +22,8 @@ const OTHER_KEY: &str = "namespaces/default2/keys/orders";
 async fn one_node_searches_and_resumes_all_logs() {
     let mut cluster = Cluster::form(3).await;
     let leader = cluster.leader().await;
-    let (stopped, survivor) = ((leader + 1) % 3, (leader + 2) % 3);
+    let stopped = (leader + 1) % 3;
+    let survivor = (leader + 2) % 3;
     let nodes = [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await];
     let node = |index: usize| nodes.get(index).expect("three nodes");
     // A follower forwards this change to the leader.
@@ -63,7 +64,8 @@ async fn one_node_searches_and_resumes_all_logs() {
     assert_eq!((resumed.len(), positions(&resumed)), (3, positions(&records(rest))));
 
     // Read two records, lose the node, and read the others from another node.
-    let (mut seen, mut cursor) = (Vec::new(), String::new());
+    let mut seen = Vec::new();
+    let mut cursor = String::new();
     while seen.len() < 2 {
         let message = next_message(&mut first_stream).await;
         seen.extend(message.record);
@@ -123,7 +125,8 @@ async fn namespace_auditor_sees_only_its_namespace() {
     create_key(&admin, "namespaces/default2").await;
     let encrypt = kms::EncryptRequest { name: KEY.into(), plaintext: b"x".to_vec(), ..Default::default() };
     let ciphertext = admin.crypto().encrypt(encrypt).await.expect("encrypts").ciphertext;
-    let (parent, destination_name) = ("namespaces/default".to_owned(), OTHER_KEY.to_owned());
+    let parent = "namespaces/default".to_owned();
+    let destination_name = OTHER_KEY.to_owned();
     let rewrap = kms::ReEncryptRequest { parent, ciphertext, destination_name, ..Default::default() };
     admin.crypto().re_encrypt(rewrap).await.expect("re-encrypts");
     let auditor = enroll_operator(&cluster, "eve", Some(("auditor", "namespaces/default"))).await;
@@ -237,7 +240,8 @@ pub(crate) async fn next_message(stream: &mut ResponseStream<TailResponse>) -> T
 
 /// Returns all messages of a stream that does not follow the logs.
 async fn read_tail(client: &Client, request: TailRequest) -> Vec<TailResponse> {
-    let (mut stream, mut messages) = (client.audit().tail(request).await.expect("tails"), Vec::new());
+    let mut stream = client.audit().tail(request).await.expect("tails");
+    let mut messages = Vec::new();
     while let Some(message) = stream.next().await.expect("stream should not fail") {
         messages.push(message);
     }

@@ -30,7 +30,8 @@ async fn serve_syslog(listener: TcpListener, identity: Workload, events: Events)
         .with_no_client_auth()
         .with_single_cert(chain, key)
         .expect("certificate should match key");
-    let (acceptor, mut is_first) = (TlsAcceptor::from(Arc::new(tls)), true);
+    let acceptor = TlsAcceptor::from(Arc::new(tls));
+    let mut is_first = true;
     while let Ok((tcp, _)) = listener.accept().await {
         let Ok(mut stream) = acceptor.accept(tcp).await else { continue };
         if std::mem::take(&mut is_first) {
@@ -97,7 +98,9 @@ async fn sinks_get_every_record_despite_outages_and_a_hung_sink() {
     transport::private_file::write(&headers, b"Authorization: Bearer token\n").expect("writes");
     // The cluster issues no certificate for the address of a node.
     let bind = async || TcpListener::bind("127.0.0.9:0").await.expect("binds");
-    let (syslog, otlp, hung) = (bind().await, bind().await, bind().await);
+    let syslog = bind().await;
+    let otlp = bind().await;
+    let hung = bind().await;
     let [syslog_port, otlp_port, hung_port] =
         [&syslog, &otlp, &hung].map(|listener| listener.local_addr().expect("bound").port());
     let settings = format!(
@@ -109,7 +112,9 @@ async fn sinks_get_every_record_despite_outages_and_a_hung_sink() {
         ]"
     );
     let sinks = toml::from_str::<AuditSettings>(&settings).expect("valid settings").sinks;
-    let (syslog_events, otlp_events, is_up) = (Events::default(), Events::default(), Arc::new(AtomicBool::new(false)));
+    let syslog_events = Events::default();
+    let otlp_events = Events::default();
+    let is_up = Arc::new(AtomicBool::new(false));
     tokio::spawn(serve_otlp(otlp, Arc::clone(&is_up), Arc::clone(&otlp_events)));
     let cluster = Cluster::form_with_options(ClusterOptions { sinks, ..ClusterOptions::default() }).await;
     let client = cluster.client().await;
@@ -118,9 +123,11 @@ async fn sinks_get_every_record_despite_outages_and_a_hung_sink() {
     std::fs::write(&ca_file, ca::certificate_pem(&root)).expect("writes");
     tokio::spawn(serve_syslog(syslog, identity, Arc::clone(&syslog_events)));
 
-    let (parent, key_id) = ("namespaces/default".to_owned(), "orders".to_owned());
+    let parent = "namespaces/default".to_owned();
+    let key_id = "orders".to_owned();
     client.keys().create(kms::CreateKeyRequest { parent, key_id, ..Default::default() }).await.expect("creates");
-    let (name, plaintext) = ("namespaces/default/keys/orders".to_owned(), b"an order".to_vec());
+    let name = "namespaces/default/keys/orders".to_owned();
+    let plaintext = b"an order".to_vec();
     client.crypto().encrypt(kms::EncryptRequest { name, plaintext, ..Default::default() }).await.expect("encrypts");
 
     wait_until("the outage to be counted", || async { metric(&cluster, "failures_total", "otlp").await > Some(0) })

@@ -100,7 +100,8 @@ async fn every_rpc_is_authorized_for_every_credential_and_front_end() {
     let baseline = callers.iter().position(|(group, ..)| *group == NO_ROLE).expect("a caller has no role");
 
     let mut rows = parse_rows(&table);
-    let (mut matrix, mut problems) = (legend(&groups), Vec::new());
+    let mut matrix = legend(&groups);
+    let mut problems = Vec::new();
     for (name, rpc) in PUBLIC_RPCS.iter() {
         let Some(mut row) = rows.remove(name) else {
             problems.push(format!("{name}: add a row to its feature's tests/authz-requests.txt"));
@@ -109,7 +110,8 @@ async fn every_rpc_is_authorized_for_every_credential_and_front_end() {
         if rpc.input().get_field_by_name("validate_only").is_some() {
             row.request["validateOnly"] = json!(true);
         }
-        let (request, route) = (&row.request, http_request(&openapi, rpc, &row.request));
+        let request = &row.request;
+        let route = http_request(&openapi, rpc, &row.request);
         let route = route.as_ref();
         let calls = callers.iter().map(|(_, _, client)| async move {
             let grpc = client.call(name, request).await.map(drop);
@@ -118,7 +120,8 @@ async fn every_rpc_is_authorized_for_every_credential_and_front_end() {
         });
         let results: Vec<_> = futures::stream::iter(calls).buffered(callers.len()).collect().await;
 
-        let (denial, mut symbols) = (&results[baseline].0, String::new());
+        let denial = &results[baseline].0;
+        let mut symbols = String::new();
         let mut reference: Option<(&str, Outcome)> = None;
         for (&(group, credential, _), (grpc, http)) in callers.iter().zip(&results) {
             let mut report = |problem: &str| {
@@ -170,16 +173,20 @@ async fn set_up(admin: &JsonClient) -> (Vec<Group>, String) {
     admin.must("KeyService.CreateKey", &json!({"parent": NAMESPACE, "keyId": "orders"})).await;
     admin.must("KeyService.CreateAlias", &json!({"parent": NAMESPACE, "aliasId": "spare", "key": KEY})).await;
     let mut object = parse_rows(REQUESTS).remove("KmipService.CreateKmipObject").expect("has a row").request;
-    (object["parent"], object["identifier"]) = (json!(NAMESPACE), json!("kmip-00000000000000000000000000000000"));
+    object["parent"] = json!(NAMESPACE);
+    object["identifier"] = json!("kmip-00000000000000000000000000000000");
     admin.must("KmipService.CreateKmipObject", &object).await;
     let share = json!({"share": r#"permit (principal, action == Action::"UseSharedKmipObject", resource);"#});
     admin.must("PolicyService.ApplyPolicies", &json!({"parent": NAMESPACE, "changes": {"set": share}})).await;
     admin.enroll_operator("spare").await;
     let certificate_issuer = json!({"name": "certificateIssuers/spare", "subject": "CN=Spare"});
     admin.must("PkiService.CreateCertificateIssuer", &json!({"issuer": certificate_issuer, "selfSigned": true})).await;
-    let (agent, deliverer) = (admin.enroll_agent("idle", &[]).await, admin.enroll_agent("edge", &[NAMESPACE]).await);
-    let (plain_entry, strong_entry) = (admin.create_entry("api").await, admin.create_entry("strong").await);
-    let (plain_key, strong_key) = (admin.enroll_operator("plain").await, admin.enroll_operator("strong").await);
+    let agent = admin.enroll_agent("idle", &[]).await;
+    let deliverer = admin.enroll_agent("edge", &[NAMESPACE]).await;
+    let plain_entry = admin.create_entry("api").await;
+    let strong_entry = admin.create_entry("strong").await;
+    let plain_key = admin.enroll_operator("plain").await;
+    let strong_key = admin.enroll_operator("strong").await;
 
     let provider = TestProvider::new("https://idp.example", "k1");
     let config = json!({
@@ -236,7 +243,8 @@ async fn set_up(admin: &JsonClient) -> (Vec<Group>, String) {
 
     let join_token = admin.must("ClusterService.CreateJoinToken", &json!({"kind": "JOIN_TOKEN_KIND_NODE"})).await;
     admin.must("ClusterService.RevokeJoinToken", &json!({"name": join_token["name"]})).await;
-    let ((ciphertext, stream), key) = (admin.ciphertexts(KEY).await, P256Signer::generate());
+    let (ciphertext, stream) = admin.ciphertexts(KEY).await;
+    let key = P256Signer::generate();
     let variables = [
         ("$NS", NAMESPACE.to_owned()),
         ("$KEY", KEY.to_owned()),
@@ -301,7 +309,8 @@ fn http_request(openapi: &Value, rpc: &MethodDescriptor, request: &Value) -> Opt
         let (method, operation) = item.as_object()?.iter().find(|(_, operation)| operation["operationId"] == id)?;
         Some((template, method, operation))
     })?;
-    let (mut path, mut query) = (template.clone(), form_urlencoded::Serializer::new(String::new()));
+    let mut path = template.clone();
+    let mut query = form_urlencoded::Serializer::new(String::new());
     for parameter in operation["parameters"].as_array().expect("has parameters") {
         let name = text(&parameter["name"]);
         if parameter["in"] == "path" {

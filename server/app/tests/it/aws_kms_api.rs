@@ -128,10 +128,12 @@ async fn follower_forwards_a_change_as_its_caller() {
 async fn session_token_proves_nothing_without_its_secret() {
     let (cluster, admin, aws) = start(1).await;
     let access_token = admin.must("TokenService.CreateAccessToken", &json!({})).await;
-    let (vault, port) = (cluster.vault_channel(0), &aws.endpoint.0);
+    let vault = cluster.vault_channel(0);
+    let port = &aws.endpoint.0;
     // An access token works in each of these places.
     for (token, works) in [(text(&access_token["token"]), true), (&aws.token, false)] {
-        let (client, expected) = (admin.with_bearer(token), (!works).then_some(Reason::CredentialRejected));
+        let client = admin.with_bearer(token);
+        let expected = (!works).then_some(Reason::CredentialRejected);
         let over_grpc = client.call("KeyService.ListKeys", &json!({"parent": "namespaces/default"})).await;
         let over_http = client.http("GET", "/v1/namespaces/default/keys", None).await;
         assert_eq!([over_grpc, over_http].map(|result| result.err().map(|refusal| refusal.reason)), [expected; 2]);
@@ -179,7 +181,9 @@ async fn a_denied_caller_cannot_tell_what_exists() {
     admin.grant("operators/owner", "key-admin", "namespaces/default/keys/mine").await;
 
     let in_account = |account: &str| arns[1].replace(text(&pay["awsAccountId"]), account);
-    let (no_number, no_name, by_name) = (in_account("000000000001"), in_account("missing"), in_account("pay"));
+    let no_number = in_account("000000000001");
+    let no_name = in_account("missing");
+    let by_name = in_account("pay");
     let mut keys = vec!["missing", "00000000-0000-4000-8000-000000000000", &no_number, &no_name, &by_name, "orders"];
     keys.extend([0, 1, 3, 4].map(|index| arns[index].as_str()));
     keys.extend(arns[0].rsplit('/').next());

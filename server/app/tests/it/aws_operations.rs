@@ -91,7 +91,8 @@ async fn keys(api: &mut Api) {
     api.check_error("DescribeKey", json!({"KeyId": "transit"}), "NotFoundException").await;
     api.check("ListKeys", json!({}), json!({"Keys": [{"KeyId": id, "KeyArn": arn}], "Truncated": false})).await;
 
-    let (key, encrypt) = (json!({"KeyId": id}), json!({"KeyId": id, "Plaintext": "aGk="}));
+    let key = json!({"KeyId": id});
+    let encrypt = json!({"KeyId": id, "Plaintext": "aGk="});
     api.check("UpdateKeyDescription", json!({"KeyId": id, "Description": "invoices"}), json!({})).await;
     api.check("DisableKey", key.clone(), json!({})).await;
     api.describe(id, json!({"Description": "invoices", "KeyState": "Disabled", "Enabled": false})).await;
@@ -112,7 +113,8 @@ async fn keys(api: &mut Api) {
 }
 
 async fn encryption(api: &mut Api) {
-    let [first, second] = [api.admin.create_key(json!({})).await, api.admin.create_key(json!({})).await];
+    let first = api.admin.create_key(json!({})).await;
+    let second = api.admin.create_key(json!({})).await;
     let context = json!({"tenant": "acme"});
     let request = json!({"KeyId": first, "Plaintext": "aGk=", "EncryptionContext": context});
     let encrypted = api.check("Encrypt", request, json!({"KeyId": first, "EncryptionAlgorithm": "SYMMETRIC_DEFAULT"}));
@@ -147,7 +149,8 @@ async fn encryption(api: &mut Api) {
     let data_key = data_key.await;
     assert_eq!(decode_bytes(&data_key["Plaintext"]).len(), 16);
     api.check("Decrypt", decrypt(&data_key), json!({"Plaintext": data_key["Plaintext"]})).await;
-    let (request, expected) = (json!({"KeyId": first, "NumberOfBytes": 5}), json!({"KeyId": first, "Plaintext": null}));
+    let request = json!({"KeyId": first, "NumberOfBytes": 5});
+    let expected = json!({"KeyId": first, "Plaintext": null});
     let wrapped = api.check("GenerateDataKeyWithoutPlaintext", request, expected).await;
     assert_eq!(decode_bytes(&api.admin.must("Decrypt", decrypt(&wrapped)).await["Plaintext"]).len(), 5);
 
@@ -232,7 +235,8 @@ async fn rotation(api: &mut Api) {
 }
 
 async fn aliases(api: &mut Api) {
-    let [first, second] = [api.admin.create_key(json!({})).await, api.admin.create_key(json!({})).await];
+    let first = api.admin.create_key(json!({})).await;
+    let second = api.admin.create_key(json!({})).await;
     let name = "alias/team/Orders";
     let target = |key: &str| json!({"AliasName": name, "TargetKeyId": key});
     api.check("CreateAlias", target(&first), json!({})).await;

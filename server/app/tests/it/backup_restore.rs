@@ -45,7 +45,8 @@ async fn generate_load(client: Client, stop: Arc<AtomicBool>) -> u32 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn backups_under_load_verify_on_every_node() {
-    let (identity, dir) = (Identity::generate(), tempfile::tempdir().expect("create temp dir"));
+    let identity = Identity::generate();
+    let dir = tempfile::tempdir().expect("create temp dir");
     let cluster = Cluster::form_with_backups(3, backup_settings(&identity, None)).await;
     let client = cluster.client().await;
     create_key(&client, "orders").await;
@@ -78,7 +79,8 @@ async fn backups_under_load_verify_on_every_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn node_without_quorum_can_be_backed_up() {
-    let (identity, dir) = (Identity::generate(), tempfile::tempdir().expect("create temp dir"));
+    let identity = Identity::generate();
+    let dir = tempfile::tempdir().expect("create temp dir");
     let mut cluster = Cluster::form_with_backups(3, backup_settings(&identity, None)).await;
     create_key(&cluster.client().await, "orders").await;
     cluster.wait_caught_up(0).await;
@@ -94,7 +96,8 @@ async fn node_without_quorum_can_be_backed_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn leader_writes_the_backup_that_every_node_lists() {
-    let (identity, dir) = (Identity::generate(), tempfile::tempdir().expect("create temp dir"));
+    let identity = Identity::generate();
+    let dir = tempfile::tempdir().expect("create temp dir");
     let options = ClusterOptions {
         size: 2,
         backup: backup_settings(&identity, Some(dir.path().to_owned())),
@@ -183,7 +186,8 @@ pub(crate) async fn restore(options: RestoreOptions) -> Result<RestoreOutcome, B
 /// Kills every node, then restores a new generation from a backup that was taken under load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn lost_cluster_is_restored_from_backup() {
-    let (identity, dir) = (Identity::generate(), tempfile::tempdir().expect("create temp dir"));
+    let identity = Identity::generate();
+    let dir = tempfile::tempdir().expect("create temp dir");
     let mut lost = Cluster::form_with_backups(3, backup_settings(&identity, None)).await;
     let client = lost.node_client(0).await;
     create_key(&client, "orders").await;
@@ -274,7 +278,8 @@ async fn check_audit(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn restore_rejects_backup_of_another_cluster() {
-    let (identity, dir) = (Identity::generate(), tempfile::tempdir().expect("create temp dir"));
+    let identity = Identity::generate();
+    let dir = tempfile::tempdir().expect("create temp dir");
     let cluster = Cluster::form_with_backups(1, backup_settings(&identity, None)).await;
     let path = dir.path().join("one.chybackup");
     back_up(&cluster.client().await, &path).await;

@@ -22,7 +22,9 @@ const PARENT: &str = "namespaces/default";
 
 async fn create_key(client: &Client, id: &str, algorithm: Algorithm, usage_limit: u64) -> String {
     let usage_limit = (usage_limit > 0).then_some(kms::UsageLimits { uses: usage_limit, bytes: 0 });
-    let (parent, key_id, algorithm) = (PARENT.to_owned(), id.to_owned(), algorithm.into());
+    let parent = PARENT.to_owned();
+    let key_id = id.to_owned();
+    let algorithm = algorithm.into();
     let request = kms::CreateKeyRequest { parent, key_id, algorithm, usage_limit, ..Default::default() };
     client.keys().create(request).await.expect("creates").name
 }
@@ -73,10 +75,8 @@ pub(crate) async fn records(client: &Client, key: &str, action: &str, count: usi
 async fn batch_items_match_single_calls_and_share_record() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    let (name, other) = (
-        create_key(&client, "orders", Algorithm::Aes256Gcm, 0).await,
-        create_key(&client, "b", Algorithm::Aes256Gcm, 0).await,
-    );
+    let name = create_key(&client, "orders", Algorithm::Aes256Gcm, 0).await;
+    let other = create_key(&client, "b", Algorithm::Aes256Gcm, 0).await;
     let first = unwrap_all(
         encrypt(&client, &name, (0..40).map(|n| item(&format!("row {n}"))).collect()).await.expect("should respond"),
     );
@@ -105,7 +105,8 @@ async fn batch_items_match_single_calls_and_share_record() {
         // Skip item 40, whose ciphertext belongs to another key. The batch rejects it, but a single `Decrypt` call
         // would look up that key.
         if n != 40 {
-            let (parent, kms::DecryptItem { ciphertext, context, .. }) = (PARENT.into(), item);
+            let parent = PARENT.into();
+            let kms::DecryptItem { ciphertext, context, .. } = item;
             let single = kms::DecryptRequest { parent, ciphertext, context, ..Default::default() };
             match (client.crypto().decrypt(single).await, &result) {
                 (Ok(single), Ok(result)) => assert_eq!(single, *result),
@@ -215,10 +216,8 @@ async fn every_key_operation_has_batch_form() {
 async fn data_keys_are_generated_and_rewrapped_in_batches() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    let (old, new) = (
-        create_key(&client, "old", Algorithm::Aes256Gcm, 0).await,
-        create_key(&client, "new", Algorithm::Chacha20Poly1305, 0).await,
-    );
+    let old = create_key(&client, "old", Algorithm::Aes256Gcm, 0).await;
+    let new = create_key(&client, "new", Algorithm::Chacha20Poly1305, 0).await;
     let items = ["a", "b"].map(|name| kms::DataKeyItem { context: tenant(name), ..Default::default() }).to_vec();
     let batch = kms::BatchGenerateDataKeysRequest { name: old.clone(), items, length_bytes: 16, ..Default::default() };
     let data_keys = unwrap_all(client.crypto().batch_generate_data_keys(batch).await.expect("should respond").results);
@@ -235,7 +234,8 @@ async fn data_keys_are_generated_and_rewrapped_in_batches() {
         rewrap_item(&data_keys[1].ciphertext, "a"),
         rewrap_item(&data_keys[1].ciphertext, "b"),
     ];
-    let (name, destination_name) = (old.clone(), new.clone());
+    let name = old.clone();
+    let destination_name = new.clone();
     let batch = kms::BatchReEncryptRequest { name, destination_name, items, ..Default::default() };
     let results = client.crypto().batch_re_encrypt(batch).await.expect("should respond").results;
     assert_eq!(error_reasons(results.clone()), [None, Some(Reason::InvalidCiphertext), None]);
@@ -260,7 +260,8 @@ async fn remaining_quota_goes_to_first_items() {
     // An item that fails for another reason does not count toward the usage limit.
     let mut items = vec![item("x"); 8];
     items[0].plaintext = vec![0; limits::UNARY_PLAINTEXT_BYTES_MAX + 1];
-    let (too_long, exhausted) = (Some(Reason::LimitExceeded), Some(Reason::UsageExhausted));
+    let too_long = Some(Reason::LimitExceeded);
+    let exhausted = Some(Reason::UsageExhausted);
     let mut expected = vec![too_long, None, None, None];
     expected.resize(8, exhausted);
     assert_eq!(error_reasons(encrypt(&client, &name, items).await.expect("should respond")), expected);
@@ -284,11 +285,13 @@ async fn batches_trigger_rotation_at_usage_limit() {
     let cluster = Cluster::form(3).await;
     let client = cluster.node_client(0).await;
     let limit = Some(kms::UsageLimits { uses: 1_000, bytes: 0 });
-    let (parent, key_id) = (PARENT.to_owned(), "orders".to_owned());
+    let parent = PARENT.to_owned();
+    let key_id = "orders".to_owned();
     let create_request =
         kms::CreateKeyRequest { parent, key_id, rotate_after: limit, usage_limit: limit, ..Default::default() };
     let name = client.keys().create(create_request).await.expect("creates").name;
-    let (mut version_1_items, started) = (0, std::time::Instant::now());
+    let mut version_1_items = 0;
+    let started = std::time::Instant::now();
     loop {
         assert!(started.elapsed() < WAIT_TIMEOUT, "key did not rotate after {version_1_items} items under version 1");
         let Ok(results) = encrypt(&client, &name, vec![item("x"); 190]).await else { continue };

@@ -55,7 +55,8 @@ impl Api {
     }
 
     async fn try_set_provider(&self, provider: access::IdentityProvider) -> Result<access::IdentityProvider, Reason> {
-        let (identity_provider, request_id) = (Some(provider), chancery_client::api::request_id());
+        let identity_provider = Some(provider);
+        let request_id = chancery_client::api::request_id();
         let request = access::SetIdentityProviderRequest { identity_provider, request_id, ..Default::default() };
         let send = async || reply(self.0.unary(request.clone()).await);
         let is_transient = |reason| TRANSIENT_REASONS.contains(&reason);
@@ -101,14 +102,19 @@ fn reply<T>(result: Result<Response<T>, Status>) -> Result<T, Reason> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn login_works_on_every_node_until_logout() {
     let nodes = Cluster::form(3).await;
-    let (client, leader) = (nodes.client().await, nodes.leader().await);
+    let client = nodes.client().await;
+    let leader = nodes.leader().await;
     let [follower, other] = [1, 2].map(|offset| Api(nodes.channel((leader + offset) % 3)));
     let corp = TestProvider::new("https://corp.example", "k1");
     follower.set_provider(corp.config("corp")).await;
-    let (principal, role, scope) = (ALICE.to_owned(), "admin".to_owned(), "cluster".to_owned());
+    let principal = ALICE.to_owned();
+    let role = "admin".to_owned();
+    let scope = "cluster".to_owned();
     let mut grant = cluster::GrantRoleRequest::default();
     let binding = grant.binding.insert(cluster::Binding::default());
-    (binding.principal, binding.role, binding.scope) = (principal, role, scope);
+    binding.principal = principal;
+    binding.role = role;
+    binding.scope = scope;
     client.operators().grant_role(grant).await.expect("grants");
 
     // ECDSA signatures are randomized, so these differ only in their signatures.
@@ -265,7 +271,8 @@ async fn only_valid_jwts_for_this_cluster_are_accepted() {
 async fn jwt_svid_and_its_token_end_with_revocation() {
     const API: &str = "spiffe://test.chancery/ns/default/api";
     let nodes = Cluster::form(1).await;
-    let (client, api) = (nodes.client().await, Api(nodes.channel(0)));
+    let client = nodes.client().await;
+    let api = Api(nodes.channel(0));
     let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
     client.entries().create(entry("default", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
     let issue = async |audience: String| {
@@ -279,7 +286,8 @@ async fn jwt_svid_and_its_token_end_with_revocation() {
     assert_eq!(api.principal(&token).await.as_deref(), Some(API));
     assert_eq!(api.principal(&svid).await.as_deref(), Some(API));
 
-    let (parent, spiffe_id) = ("namespaces/default".to_owned(), API.to_owned());
+    let parent = "namespaces/default".to_owned();
+    let spiffe_id = API.to_owned();
     client
         .identities()
         .revoke(ca::RevokeSvidsRequest { parent, spiffe_id, ..Default::default() })
@@ -329,7 +337,8 @@ async fn unknown_key_is_fetched_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_spelling_or_unreadable_claim_avoids_a_forbid() {
     let nodes = Cluster::form(1).await;
-    let (api, corp) = (Api(nodes.channel(0)), TestProvider::new("https://corp.example", "k1"));
+    let api = Api(nodes.channel(0));
+    let corp = TestProvider::new("https://corp.example", "k1");
     let config = access::IdentityProvider { username_claim: "email".to_owned(), ..corp.config("corp") };
     let forbid = |name: &str| format!(r#"forbid (principal == User::"corp/{name}", action, resource);"#);
     assert_eq!(api.apply_policy(&forbid("Eve@corp.example")).await, Ok(()));
@@ -340,11 +349,14 @@ async fn no_spelling_or_unreadable_claim_avoids_a_forbid() {
 
     let audience = api.identity_providers().await.audience;
     for (name, expected) in [("Adam", Ok(())), ("Eve", Err(Reason::PermissionDenied))] {
-        let (principal, role, scope) = (format!("users/corp/{name}@corp.example"), "admin".into(), "cluster".into());
+        let principal = format!("users/corp/{name}@corp.example");
+        let role = "admin".into();
+        let scope = "cluster".into();
         let binding = Some(cluster::Binding { principal, role, scope, ..Default::default() });
         api.0.unary(cluster::GrantRoleRequest { binding, ..Default::default() }).await.expect("grants");
         let mut claims = corp.claims("1", &audience);
-        (claims["email"], claims["email_verified"]) = (json!(format!("{name}@CORP.example")), json!(true));
+        claims["email"] = json!(format!("{name}@CORP.example"));
+        claims["email_verified"] = json!(true);
         let request = with_bearer(&corp.sign("JWT", &claims), access::ListIdentityProvidersRequest::default());
         assert_eq!(reply(api.0.unary(request).await).map(drop), expected, "{name}");
     }

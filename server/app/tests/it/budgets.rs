@@ -61,8 +61,8 @@ async fn every_action_that_returns_plaintext_is_charged_for_each_item() {
     let request = json!({"parent": NAMESPACE, "items": [{"subjectId": "ann", "plaintext": "aGk="}]});
     let of_ann = admin.must("SubjectService.EncryptForSubject", &request).await;
     let of_ann = json!({"subjectId": "ann", "ciphertext": of_ann["results"][0]["ciphertext"]});
-    let (item, moved) =
-        (json!({"ciphertext": single}), json!({"ciphertext": single, "destinationContext": {"a": "b"}}));
+    let item = json!({"ciphertext": single});
+    let moved = json!({"ciphertext": single, "destinationContext": {"a": "b"}});
 
     let signer = create_key(&admin, "signer", "ALGORITHM_ED25519", hourly(2)).await;
     let tagger = create_key(&admin, "tagger", "ALGORITHM_HMAC_SHA_256", hourly(2)).await;
@@ -115,8 +115,8 @@ async fn every_action_that_returns_plaintext_is_charged_for_each_item() {
         assert!(kmip.contains(action) || cases.iter().any(|case| case.0 == *action), "add a case for `{action:?}`");
     }
     for (number, (action, role, request, calls)) in cases.into_iter().enumerate() {
-        let (name, rpc) =
-            (format!("{}-{number}", action.name().to_lowercase()), action.as_str().trim_end_matches("Partial"));
+        let name = format!("{}-{number}", action.name().to_lowercase());
+        let rpc = action.as_str().trim_end_matches("Partial");
         let caller = admin.enroll_operator(&name).await;
         // Data subjects have no key that could have a budget, and a key's budget does not apply to a masker.
         grant(&admin, &name, role, if matches!(role, "subject-user" | "masker") { hourly(2) } else { Value::Null })
@@ -156,7 +156,8 @@ async fn only_plaintext_that_is_returned_is_charged() {
     let app = admin.enroll_operator("app").await;
     grant(&admin, "app", "key-user", hourly(3)).await;
     grant(&admin, "app", "key-decrypter", Value::Null).await;
-    let (good, bad) = (json!({"ciphertext": ciphertext}), json!({"ciphertext": ciphertext, "context": {"a": "b"}}));
+    let good = json!({"ciphertext": ciphertext});
+    let bad = json!({"ciphertext": ciphertext, "context": {"a": "b"}});
     let decrypt = json!({"parent": NAMESPACE, "ciphertext": ciphertext});
     let forged = json!({"parent": NAMESPACE, "ciphertext": ciphertext, "context": {"a": "b"}});
     let batch = async |items: &[&Value]| {
@@ -251,7 +252,8 @@ async fn budget_holds_across_nodes_and_a_restart_of_the_leader() {
     assert!((90..=120).contains(&taken), "{taken}");
 
     // Each node in turn gets the items of a batch that has failed on another, and the budget still holds.
-    let (nodes, name) = (cluster.node_clients().await, format!("{NAMESPACE}/keys/shared"));
+    let nodes = cluster.node_clients().await;
+    let name = format!("{NAMESPACE}/keys/shared");
     let request = kms::CreateKeyRequest { shared_budget: budget, ..create_request("shared") };
     nodes[0].keys().create(request).await.expect("creates");
     let good = encrypt(&nodes[0], &name).await.expect("encrypts").ciphertext;

@@ -56,7 +56,8 @@ fn entry(dns_names: &[&str]) -> Value {
 /// Returns the calls that ask for `name` in the namespace `default`, on each route that accepts this kind of name.
 fn routes(name: &str) -> Vec<(&'static str, Value)> {
     let is_address = name.parse::<std::net::IpAddr>().is_ok();
-    let (is_wildcard, is_template) = (name.contains('*'), name.contains('{'));
+    let is_wildcard = name.contains('*');
+    let is_template = name.contains('{');
     let field = if is_address { "ipAddresses" } else { "dnsNames" };
     let mut calls = Vec::new();
     if !is_template {

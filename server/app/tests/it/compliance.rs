@@ -47,7 +47,8 @@ async fn verified_report(cluster: &Cluster, admin: &JsonClient) -> BTreeMap<Stri
     let request = GenerateComplianceReportRequest { framework: "pci-dss".to_owned() };
     let client = cluster.client().await;
     let mut stream = client.compliance().generate_report(request).await.expect("starts");
-    let (mut files, mut public_key) = (BTreeMap::<String, Vec<u8>>::new(), String::new());
+    let mut files = BTreeMap::<String, Vec<u8>>::new();
+    let mut public_key = String::new();
     while let Some(chunk) = stream.next().await.expect("continues") {
         files.entry(chunk.file).or_default().extend(chunk.data);
         public_key = chunk.public_key;
@@ -55,11 +56,13 @@ async fn verified_report(cluster: &Cluster, admin: &JsonClient) -> BTreeMap<Stri
     let files: BTreeMap<String, String> =
         files.into_iter().map(|(name, bytes)| (name, String::from_utf8(bytes).expect("UTF-8"))).collect();
     assert_eq!(admin.must("AuditService.GetHeads", &json!({})).await["publicKey"], public_key);
-    let (note, key) = (&files[MANIFEST_NAME], public_key.parse::<NoteVerifier>().expect("valid key"));
+    let note = &files[MANIFEST_NAME];
+    let key = public_key.parse::<NoteVerifier>().expect("valid key");
     for (name, digest) in Manifest::parse(&key.open(note).expect("signed")).expect("a manifest").files() {
         assert_eq!(sha256(files[name].as_bytes()), digest, "{name}");
     }
-    let (search, hash) = (json!({"action": REPORT}), hex::encode(sha256(note.as_bytes())));
+    let search = json!({"action": REPORT});
+    let hash = hex::encode(sha256(note.as_bytes()));
     let is_audited = || async { admin.must("AuditService.Search", &search).await.to_string().contains(&hash) };
     wait_until("the manifest's hash in the audit log", is_audited).await;
     files
@@ -67,7 +70,8 @@ async fn verified_report(cluster: &Cluster, admin: &JsonClient) -> BTreeMap<Stri
 
 /// Checks the report of a cluster in which `KEY` has an excepted failure.
 async fn check_report(cluster: &Cluster, admin: &JsonClient) {
-    let (canary, disabled) = (format!("{NAMESPACE}/keys/spare"), format!("{NAMESPACE}/keys/off"));
+    let canary = format!("{NAMESPACE}/keys/spare");
+    let disabled = format!("{NAMESPACE}/keys/off");
     for id in ["spare", "off"] {
         admin
             .must("KeyService.CreateKey", &json!({"parent": NAMESPACE, "keyId": id, "rotationPeriod": "7776000s"}))

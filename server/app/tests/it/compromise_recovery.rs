@@ -36,7 +36,9 @@ async fn removed_node_cannot_impersonate_the_cluster_or_read_new_keys() {
     let mut cluster = Cluster::form(3).await;
     let learner = cluster.add_learner().await;
     cluster.wait_caught_up(learner).await;
-    let (admin, client, old_pin) = (JsonClient::admin(&cluster), cluster.node_client(0).await, cluster.key_hash());
+    let admin = JsonClient::admin(&cluster);
+    let client = cluster.node_client(0).await;
+    let old_pin = cluster.key_hash();
     admin.must("KeyService.CreateKey", &json!({"parent": PARENT, "keyId": "orders"})).await;
     let signing_key = json!({"parent": PARENT, "keyId": "releases", "algorithm": "ALGORITHM_ED25519"});
     admin.must("KeyService.CreateKey", &signing_key).await;
@@ -160,7 +162,8 @@ fn is_trusted(pins: &wire::Pins, certificate: &[u8]) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(pins.api_root_certificate.clone())).expect("valid root");
     let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), crypto::tls::provider()).build();
-    let (leaf, name) = (CertificateDer::from(certificate), ServerName::try_from("localhost").expect("valid name"));
+    let leaf = CertificateDer::from(certificate);
+    let name = ServerName::try_from("localhost").expect("valid name");
     verifier.expect("builds").verify_server_cert(&leaf, &[], &name, &[], UnixTime::now()).is_ok()
 }
 

@@ -19,7 +19,8 @@ async fn send(cluster: &Cluster, node: usize, request: &str, cookie: &str, form:
          Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
         form.len()
     );
-    let (mut stream, mut response) = (cluster.connect_tls(node, "http/1.1", false).await, String::new());
+    let mut stream = cluster.connect_tls(node, "http/1.1", false).await;
+    let mut response = String::new();
     stream.write_all(request.as_bytes()).await.expect("writes");
     stream.read_to_string(&mut response).await.expect("reads");
     response
@@ -36,7 +37,8 @@ fn status(response: &str) -> &str {
 
 /// Posts an edit form until it has its version and its review, and returns the response to saving it.
 async fn edit(post: impl AsyncFn(&str, &str) -> String, kind: &str, fields: &str) -> String {
-    let (path, mut form) = (format!("resources/{kind}/edit"), fields.to_owned());
+    let path = format!("resources/{kind}/edit");
+    let mut form = fields.to_owned();
     for hidden in ["version", "reviewed"] {
         let page = post(&path, &form).await;
         let value = between(&page, &format!(r#"name="{hidden}" value=""#), '"');
@@ -149,7 +151,8 @@ async fn login_link_starts_one_audited_session_on_every_node() {
     let response = cluster.channel(leader).oneshot(request).await.expect("responds");
     assert_eq!(response.headers().get("location").expect("redirects"), "/console/login");
 
-    let (client, admin) = (cluster.node_client(follower).await, JsonClient::admin(&cluster));
+    let client = cluster.node_client(follower).await;
+    let admin = JsonClient::admin(&cluster);
     let link = client.tokens().create_login_link(CreateLoginLinkRequest::default()).await.expect("creates a link");
     assert_eq!(link.api_address, cluster.api_endpoint(follower).0.as_str());
     for bearer in [link.code.clone(), link.code.replace("link_", "")] {
@@ -159,8 +162,10 @@ async fn login_link_starts_one_audited_session_on_every_node() {
 
     let code = format!("code={}", link.code);
     let redeemed = send(&cluster, follower, "POST /console/link", "a=b", &code).await;
-    let (cookie, home) = (between(&redeemed, "Set-Cookie: ", ';'), between(&redeemed, "Location: ", '\r'));
-    let (overview, logout) = (format!("GET {home}"), format!("POST {home}logout"));
+    let cookie = between(&redeemed, "Set-Cookie: ", ';');
+    let home = between(&redeemed, "Location: ", '\r');
+    let overview = format!("GET {home}");
+    let logout = format!("POST {home}logout");
     assert_eq!(status(&send(&cluster, leader, "POST /console/link", "a=b", &code).await), "403");
     assert_eq!(status(&send(&cluster, follower, &overview, cookie, "").await), "200");
     assert_eq!(status(&send(&cluster, leader, "GET /console/", cookie, "").await), "303", "the cookie is not enough");

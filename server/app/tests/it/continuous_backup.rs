@@ -69,7 +69,8 @@ fn write_junk(destination: &Destination) -> PathBuf {
 }
 
 fn drill(cluster: &Cluster, destination: &Destination, source: PathBuf) -> DrillReport {
-    let (identities, pinned) = (destination.identities(), vec![cluster.key_hash()]);
+    let identities = destination.identities();
+    let pinned = vec![cluster.key_hash()];
     server::backup::drill(&DrillOptions { source: Some(source), config: None, identities, pinned }).expect("drills")
 }
 
@@ -146,7 +147,8 @@ async fn restore_gives_the_exact_state_and_supersedes_the_old_node() {
     assert!(error.contains("generation 3 has superseded this node"), "{error}");
 
     let new = old.start_restored(slot);
-    let (client, admin) = (new.client().await, JsonClient::admin(&new));
+    let client = new.client().await;
+    let admin = JsonClient::admin(&new);
     for ciphertext in &ciphertexts {
         assert_eq!(decrypt(&client, ciphertext).await, Ok(()));
     }
@@ -227,8 +229,9 @@ async fn check_point_in_time(old: &Cluster, destination: &Destination, until: Ti
 
 /// Damages a segment near the end of a copy of the log, and checks that the replay stops before it.
 fn check_damaged_segments(old: &Cluster, destination: &Destination) {
-    let (intact, backups, segments) =
-        (destination.objects(), destination.list("chybackup"), destination.list("chylog"));
+    let intact = destination.objects();
+    let backups = destination.list("chybackup");
+    let segments = destination.list("chylog");
     let [.., target, next, last] = &segments[..] else { unreachable!("the log should have several segments") };
     let replay_with = |changes: Vec<(&PathBuf, Option<Vec<u8>>)>| {
         let mut files: Files = intact.clone();
@@ -242,11 +245,12 @@ fn check_damaged_segments(old: &Cluster, destination: &Destination) {
     let before = replay_with(vec![(target, None), (next, None), (last, None)]);
     assert!(before.entries > 0 && before.rejected.is_empty(), "{before:?}");
 
-    let (bytes, forger) = (&intact[target], P256Signer::generate());
+    let bytes = &intact[target];
+    let forger = P256Signer::generate();
     let truncated = bytes[..bytes.len() / 2].to_vec();
     let swapped = vec![(target, Some(intact[next].clone())), (next, Some(bytes.clone()))];
-    let (other_key, other_cluster) =
-        (("cluster_spki", hex::encode(forger.spki_der())), ("cluster_id", "07".repeat(16)));
+    let other_key = ("cluster_spki", hex::encode(forger.spki_der()));
+    let other_cluster = ("cluster_id", "07".repeat(16));
     for (changes, expected) in [
         (vec![(target, None)], "it is missing"),
         (vec![(target, Some(truncated))], "it is truncated"),
@@ -271,7 +275,8 @@ fn forge(segment: &[u8], forger: &P256Signer, fields: &[(&str, String)]) -> Vec<
     for (name, value) in fields {
         header[*name] = value.as_str().into();
     }
-    let (header, body) = (header.to_string(), &segment[header_end..header_end + 4 + length(header_end)]);
+    let header = header.to_string();
+    let body = &segment[header_end..header_end + 4 + length(header_end)];
     let signed = [&segment[..8], &(header.len() as u32).to_be_bytes(), header.as_bytes(), body].concat();
     let signature = forger.sign(&[b"chancery backup log v1".as_slice(), &crypto::hash::sha256(&signed)].concat());
     [signed, signature].concat()
@@ -288,7 +293,8 @@ async fn new_key_material_waits_while_the_destination_fails() {
     disable(&client, &doomed, 0).await;
     admin.must("KeyService.DestroyKey", &json!({"name": doomed})).await;
     admin.must("SubjectService.EncryptForSubject", &for_subject("ann")).await;
-    let (existing, retired) = (ciphertext(&client, ORDERS).await, ciphertext(&client, RETIRED).await);
+    let existing = ciphertext(&client, ORDERS).await;
+    let retired = ciphertext(&client, RETIRED).await;
     let versions = async |key: &str| {
         let request = kms::ListKeyVersionsRequest { parent: key.into(), ..Default::default() };
         client.keys().list_versions(request).await.expect("lists").versions.len()
@@ -313,7 +319,8 @@ async fn new_key_material_waits_while_the_destination_fails() {
 
     wait_until("the stall", async || cluster.metrics(0).await.contains("chancery_protection_stalled 1")).await;
     assert!(cluster.metrics(0).await.contains("chancery_backup_destination_failing 1"));
-    let (count, issuer) = (versions(ORDERS).await, json!({"name": ISSUER, "subject": "CN=Corp"}));
+    let count = versions(ORDERS).await;
+    let issuer = json!({"name": ISSUER, "subject": "CN=Corp"});
     let waiting = [
         ("KeyService.RotateKey", rotation),
         ("KeyService.RotateKey", json!({"name": ORDERS, "requestId": request_id()})),
@@ -380,7 +387,8 @@ fn copy_dir(from: &Path, to: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn reverted_node_halts_until_it_is_recovered() {
-    let (destination, scratch) = (Destination::new(), tempfile::tempdir().expect("create temp dir"));
+    let destination = Destination::new();
+    let scratch = tempfile::tempdir().expect("create temp dir");
     let (mut cluster, client) = start(destination.settings()).await;
     let snapshot = scratch.path().join("snapshot");
     cluster.stop(0).await;
@@ -388,7 +396,8 @@ async fn reverted_node_halts_until_it_is_recovered() {
     copy_dir(&cluster.dir(0), &snapshot);
     cluster.start(0).await;
     assert_eq!(rotate(&client, ORDERS).await, 2);
-    let (rotated, retired) = (ciphertext(&client, ORDERS).await, ciphertext(&client, RETIRED).await);
+    let rotated = ciphertext(&client, ORDERS).await;
+    let retired = ciphertext(&client, RETIRED).await;
     disable(&client, RETIRED, 0).await;
     cluster.stop(0).await;
     cluster.release(0).await;
@@ -459,7 +468,8 @@ async fn new_leader_continues_the_log_and_recovery_needs_no_quarantine() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn learner_in_another_site_protects_and_is_promoted() {
     let mut cluster = Cluster::form(1).await;
-    let (client, admin) = (cluster.client().await, JsonClient::admin(&cluster));
+    let client = cluster.client().await;
+    let admin = JsonClient::admin(&cluster);
     let learner = cluster.add_learner_in("west").await;
     let is_protecting =
         async || client.cluster().status(Default::default()).await.is_ok_and(|status| status.protected_index.is_some());
@@ -500,7 +510,8 @@ async fn new_recipient_starts_a_backup_and_old_segments_expire() {
     let settings = BackupSettings { keep: Some(1), ..destination.settings() };
     let (mut cluster, client) = start(settings.clone()).await;
     cluster.stop(0).await;
-    let (old_backups, old_segments) = (destination.list("chybackup"), destination.list("chylog"));
+    let old_backups = destination.list("chybackup");
+    let old_segments = destination.list("chylog");
 
     let added = Identity::generate();
     let recipients = settings.recipients.iter().flatten().cloned().chain([added.recipient().to_string()]).collect();

@@ -97,15 +97,16 @@ impl World {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn one_change_ends_every_credential_of_an_identity() {
     let cluster = Cluster::form(1).await;
-    let (admin, provider) = (JsonClient::admin(&cluster), TestProvider::new("https://corp.example", "k1"));
+    let admin = JsonClient::admin(&cluster);
+    let provider = TestProvider::new("https://corp.example", "k1");
     let settings = json!({
         "name": "identityProviders/corp", "url": "https://corp.example", "jwks": provider.jwks(),
         "clientId": CLIENT_ID, "acceptBearerJwts": true, "requiredClaims": ["org=acme"],
     });
     admin.must("IdentityProviderService.SetIdentityProvider", &json!({"identityProvider": settings})).await;
     let audience = text(&admin.must("TokenService.GetLoginOptions", &json!({})).await["audience"]).to_owned();
-    let (anonymous, agent) =
-        (admin.with_identity(&Identity::anonymous()), admin.enroll_agent("edge", &["namespaces/default"]).await);
+    let anonymous = admin.with_identity(&Identity::anonymous());
+    let agent = admin.enroll_agent("edge", &["namespaces/default"]).await;
     let world = World { cluster, admin, anonymous, agent, provider, audience };
 
     let mut identities = Vec::new();

@@ -41,7 +41,8 @@ async fn suspended_operator_keeps_only_the_calls_that_need_no_role() {
     let (cluster, admin) = set_up().await;
     let ann = admin.enroll_operator("ann").await;
     admin.grant("operators/ann", "admin", "cluster").await;
-    let (token, operator) = (ann.with_access_token().await, json!({"name": "operators/ann"}));
+    let token = ann.with_access_token().await;
+    let operator = json!({"name": "operators/ann"});
     let calls = [
         ("CryptoService.Encrypt", json!({"name": CARDS})),
         ("KeyService.CreateKey", json!({"parent": NAMESPACE, "keyId": "new"})),
@@ -65,7 +66,8 @@ async fn suspended_operator_keeps_only_the_calls_that_need_no_role() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denial_gives_its_reason_only_to_a_caller_that_may_know_the_target() {
     let (cluster, admin) = set_up().await;
-    let [outsider, auditor] = [admin.enroll_operator("outsider").await, admin.enroll_operator("auditor").await];
+    let outsider = admin.enroll_operator("outsider").await;
+    let auditor = admin.enroll_operator("auditor").await;
     admin.grant("operators/auditor", "auditor", NAMESPACE).await;
     let (ciphertext, _) = admin.ciphertexts(CARDS).await;
     let policy = r#"
@@ -74,10 +76,13 @@ async fn denial_gives_its_reason_only_to_a_caller_that_may_know_the_target() {
         when { 9223372036854775807 + 1 > 0 };"#;
     admin.must("PolicyService.ApplyPolicies", &json!({"parent": "cluster", "changes": {"set": {"p": policy}}})).await;
 
-    let (hidden, denied) = ((Reason::NotFound, ""), |text| (Reason::PermissionDenied, text));
-    let (forbidden, failed) = (denied("forbidden by the policy `policies/p#forbid`"), denied("p#error` failed"));
+    let hidden = (Reason::NotFound, "");
+    let denied = |text| (Reason::PermissionDenied, text);
+    let forbidden = denied("forbidden by the policy `policies/p#forbid`");
+    let failed = denied("p#error` failed");
     let no_role = denied("you have no role that allows CreateKey in namespace `default`");
-    let (cards, decrypt) = (json!({"name": CARDS}), json!({"parent": NAMESPACE, "ciphertext": ciphertext}));
+    let cards = json!({"name": CARDS});
+    let decrypt = json!({"parent": NAMESPACE, "ciphertext": ciphertext});
     for (rpc, request, for_outsider, for_auditor) in [
         ("CryptoService.Encrypt", &cards, hidden, forbidden),
         ("KeyService.GetKey", &cards, hidden, failed),
@@ -132,7 +137,8 @@ async fn audit_record_names_a_second_action_that_is_denied_on_the_same_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_role_login_is_counted_as_expired_only_if_its_jwt_is() {
     let cluster = Cluster::form(1).await;
-    let (admin, corp) = (JsonClient::admin(&cluster), TestProvider::new("https://corp.example", "k1"));
+    let admin = JsonClient::admin(&cluster);
+    let corp = TestProvider::new("https://corp.example", "k1");
     let provider = json!({"name": "identityProviders/corp", "url": "https://corp.example", "jwks": corp.jwks()});
     admin.must("IdentityProviderService.SetIdentityProvider", &json!({"identityProvider": provider})).await;
 

@@ -22,7 +22,8 @@ async fn wait_for<F: Future<Output = bool>>(description: &str, condition: impl F
 
 /// Returns whether the call succeeded.
 async fn encrypt(client: &Client, key: &str) -> bool {
-    let (name, plaintext) = (format!("{NAMESPACE}/keys/{key}"), b"an order".to_vec());
+    let name = format!("{NAMESPACE}/keys/{key}");
+    let plaintext = b"an order".to_vec();
     client.crypto().encrypt(kms::EncryptRequest { name, plaintext, ..Default::default() }).await.is_ok()
 }
 

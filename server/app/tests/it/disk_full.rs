@@ -73,8 +73,9 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
     let disk = SmallDisk::new(320);
     let dir = tempfile::tempdir_in(disk.path()).expect("create temp dir");
     let mut cluster = Cluster::form_in_dir(dir, 1, SealKind::File).await;
+    let client = cluster.client().await;
     // The short deadline is for the calls that are retried until it ends.
-    let (client, short_deadline) = (cluster.client().await, cluster.short_deadline_client().await);
+    let short_deadline = cluster.short_deadline_client().await;
     for key in ["orders", "stolen", "leaked"] {
         create_key(&client, key).await.expect("creates");
     }

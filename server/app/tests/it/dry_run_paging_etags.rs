@@ -17,7 +17,9 @@ const PARENT: &str = "namespaces/default";
 async fn dry_run_validates_without_side_effects() {
     let nodes = Cluster::form_with_stable_leader(3).await;
     let client = nodes.client().await;
-    let (tokens, roles, members) = (client.cluster(), client.operators(), client.cluster());
+    let tokens = client.cluster();
+    let roles = client.operators();
+    let members = client.cluster();
     let request = cluster::CreateJoinTokenRequest {
         kind: cluster::JoinTokenKind::Node.into(),
         validate_only: true,
@@ -96,7 +98,8 @@ async fn relationships_and_revocations_are_paginated() {
     let client = nodes.client().await;
     for name in ["a", "b", "c"] {
         federate(&client, &format!("{name}.example"), String::new()).await.expect("federates");
-        let (parent, spiffe_id) = (PARENT.to_owned(), format!("spiffe://test.chancery/ns/default/{{{name}}}"));
+        let parent = PARENT.to_owned();
+        let spiffe_id = format!("spiffe://test.chancery/ns/default/{{{name}}}");
         let revoke = ca::RevokeSvidsRequest { parent, spiffe_id, reason: name.to_owned(), ..Default::default() };
         client.identities().revoke(revoke).await.expect("revokes");
     }
@@ -106,7 +109,8 @@ async fn relationships_and_revocations_are_paginated() {
         (page.relationships.into_iter().map(|item| item.trust_domain).collect::<Vec<_>>(), page.next_page_token)
     };
     let list_revocations = async |page_token: String, filter: &str| {
-        let (parent, filter) = (PARENT.to_owned(), filter.to_owned());
+        let parent = PARENT.to_owned();
+        let filter = filter.to_owned();
         let list = ca::ListRevocationsRequest { parent, page_size: 2, page_token, filter };
         let page = client.identities().list(list).await.expect("lists");
         (page.revocations.into_iter().map(|item| item.reason).collect::<Vec<_>>(), page.next_page_token)
@@ -124,7 +128,8 @@ async fn relationships_and_revocations_are_paginated() {
 
 /// Sets a relationship with a trust domain that has an empty bundle. A non-empty `etag` must match the current one.
 async fn federate(client: &Client, trust_domain: &str, etag: String) -> Result<ca::Relationship, Error> {
-    let (trust_domain, bundle) = (trust_domain.to_owned(), r#"{"keys": [], "spiffe_sequence": 1}"#.to_owned());
+    let trust_domain = trust_domain.to_owned();
+    let bundle = r#"{"keys": [], "spiffe_sequence": 1}"#.to_owned();
     let relationship = Some(ca::Relationship { trust_domain, bundle, etag, ..Default::default() });
     client.federations().set(ca::SetRelationshipRequest { relationship, ..Default::default() }).await
 }
@@ -157,7 +162,8 @@ async fn outdated_etag_is_rejected() {
 
     // The operator name may have been reassigned since the etag was read.
     let enroll = async || {
-        let (operator_id, spki) = ("alice".to_owned(), P256Signer::generate().spki_der());
+        let operator_id = "alice".to_owned();
+        let spki = P256Signer::generate().spki_der();
         let enroll = cluster::EnrollOperatorRequest { operator_id, spki, ..Default::default() };
         client.operators().enroll(enroll).await.expect("enrolls").etag
     };

@@ -56,11 +56,13 @@ async fn external_svids_are_published_but_call_the_api_only_as_allowed_workloads
     const API: &str = "/ns/default/api";
     const WEB: &str = "/ns/default/web";
     let (nodes, client) = start_cluster(DOMAIN, WebSettings::default()).await;
-    let (admin, jwt_key) = (JsonClient::admin(&nodes), P256Signer::from_pkcs8(KEY).expect("valid key"));
+    let admin = JsonClient::admin(&nodes);
+    let jwt_key = P256Signer::from_pkcs8(KEY).expect("valid key");
     let options = admin.must("TokenService.GetLoginOptions", &json!({})).await;
     let id = |path: &str| format!("spiffe://{DOMAIN}{path}");
     let jwt_client = |key: &P256Signer, path: &str, issued: Time| {
-        let (issued, expires) = (issued.as_unix_seconds(), now().as_unix_seconds() + 300);
+        let issued = issued.as_unix_seconds();
+        let expires = now().as_unix_seconds() + 300;
         let claims = json!({"sub": id(path), "aud": options["audience"], "iat": issued, "exp": expires});
         let parts = [json!({"alg": "ES256", "kid": "other", "typ": "JWT"}), claims];
         let signed = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
@@ -71,7 +73,8 @@ async fn external_svids_are_published_but_call_the_api_only_as_allowed_workloads
         [x509_client(&admin, &id(path), now().before(age), key), jwt_client(key, path, now().before(age))]
     };
     let clients = |path: &str| signed_by(&jwt_key, path, Millis::from_hours(1));
-    let (api, web) = (clients(API), clients(WEB));
+    let api = clients(API);
+    let web = clients(WEB);
     let external = Bundle {
         roots: vec![certificate("root")],
         jwt_keys: vec![JwtKey::from_spki("other", &jwt_key.spki_der()).expect("valid key")],

@@ -47,7 +47,8 @@ pub(crate) async fn fetch_json(url: &str, tls: &Arc<ClientConfig>) -> Option<ser
 
 /// Sets a federation relationship, and waits until the cluster has fetched the latest bundle of `other`.
 async fn federate_and_wait(client: &Client, relationship: ca::Relationship, other: &Client) {
-    let (name, newest) = (relationship.trust_domain.clone(), own_bundle(other).await.document);
+    let name = relationship.trust_domain.clone();
+    let newest = own_bundle(other).await.document;
     let set = ca::SetRelationshipRequest { relationship: Some(relationship), ..Default::default() };
     client.federations().set(set).await.expect("set request should succeed");
     wait_until("the foreign bundle to be fetched", || async {
@@ -136,14 +137,15 @@ pub(crate) async fn start_web_server_at(
         .with_no_client_auth()
         .with_single_cert(chain, key)
         .expect("certificate should match key");
-    let (acceptor, listener) =
-        (TlsAcceptor::from(Arc::new(tls)), TcpListener::bind((address, 0)).await.expect("binds"));
+    let acceptor = TlsAcceptor::from(Arc::new(tls));
+    let listener = TcpListener::bind((address, 0)).await.expect("binds");
     let local_addr = listener.local_addr().expect("bound");
     let port = local_addr.port();
     tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {
             let Ok(mut stream) = acceptor.accept(tcp).await else { continue };
-            let (mut request, mut part) = (Vec::new(), [0; 4_096]);
+            let mut request = Vec::new();
+            let mut part = [0; 4_096];
             while !request.ends_with(b"\r\n\r\n") {
                 match stream.read(&mut part).await {
                     Ok(bytes @ 1..) => request.extend(part.iter().take(bytes)),
@@ -188,7 +190,8 @@ async fn p54_p56_wrong_host_certificate_fails_without_immediate_retry() {
     let port = start_web_server(other, String::new(), String::new()).await;
 
     let failures = async |name: &str| {
-        let (resource, outcome) = (format!("trust-domains/{name}"), "fail".to_owned());
+        let resource = format!("trust-domains/{name}");
+        let outcome = "fail".to_owned();
         let search = proto::audit::v1::SearchRequest { resource, outcome, ..Default::default() };
         local_client.audit().search(search).await.expect("searches").records
     };

@@ -55,7 +55,8 @@ async fn findings_reach_their_readers_and_the_sinks() {
     let [file, secret] = ["audit.jsonl", "secret"].map(|name| dir.path().join(name));
     let content = format!("whsec_{}\n", STANDARD.encode(SECRET));
     transport::private_file::write(&secret, content.as_bytes()).expect("writes");
-    let (listener, bodies) = (TcpListener::bind("127.0.0.1:0").await.expect("binds"), Bodies::default());
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+    let bodies = Bodies::default();
     let url = format!("http://{}/hook", listener.local_addr().expect("bound"));
     tokio::spawn(serve_webhook(listener, Arc::clone(&bodies)));
     let settings = format!(
@@ -68,7 +69,8 @@ async fn findings_reach_their_readers_and_the_sinks() {
     let cluster = Cluster::form_with_options(ClusterOptions { sinks, ..ClusterOptions::default() }).await;
     let admin = JsonClient::admin(&cluster);
 
-    let (set_rule, update) = ("DetectionService.SetRule", "SecurityService.UpdateSecuritySettings");
+    let set_rule = "DetectionService.SetRule";
+    let update = "SecurityService.UpdateSecuritySettings";
     let window = json!({"name": "windows/a", "subject": "*", "duration": "60s", "rules": ["rules/typo"]});
     for (rpc, request, reason, hint) in [
         (set_rule, json!({"name": "rules/a", "text": "title: ["}), Reason::InvalidArgument, "line "),
@@ -130,7 +132,8 @@ async fn findings_reach_their_readers_and_the_sinks() {
     assert_eq!((&own["firstFinding"], own["incident"]["findings"].as_array().map(Vec::len)), (&own["name"], Some(1)));
 
     // The label of a sensitive key reaches the detector, and the total includes what is taken after the alert.
-    let (key, labels) = ("namespaces/default/keys/vault", json!({"sensitive": "true"}));
+    let key = "namespaces/default/keys/vault";
+    let labels = json!({"sensitive": "true"});
     admin.must("KeyService.CreateKey", &json!({"parent": NAMESPACE, "keyId": "vault", "labels": labels})).await;
     let ciphertext =
         &admin.must("CryptoService.Encrypt", &json!({"name": key, "plaintext": "aGk="})).await["ciphertext"];

@@ -23,7 +23,9 @@ fn sign_request(name: &str, message: &[u8]) -> kms::SignRequest {
 }
 
 fn verify_request(name: &str, version: u32, message: &[u8], signature: &[u8]) -> kms::VerifyRequest {
-    let (name, message, signature) = (name.into(), message.into(), signature.into());
+    let name = name.into();
+    let message = message.into();
+    let signature = signature.into();
     kms::VerifyRequest { name, version, message, signature, ..Default::default() }
 }
 
@@ -188,10 +190,8 @@ async fn signatures_verify_on_any_node_and_are_audited() {
     let cluster = Cluster::form(3).await;
     let nodes = [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await];
     let leader = cluster.client().await;
-    let (signing_key, mac_key) = (
-        create_key_with(&leader, "releases", Algorithm::EcdsaP256Sha256).await.name,
-        create_key_with(&leader, "cookies", Algorithm::HmacSha512).await.name,
-    );
+    let signing_key = create_key_with(&leader, "releases", Algorithm::EcdsaP256Sha256).await.name;
+    let mac_key = create_key_with(&leader, "cookies", Algorithm::HmacSha512).await.name;
     for round in 1..=3_u32 {
         for (index, node) in nodes.iter().enumerate() {
             // A rotation is not fenced, so a follower could still use the previous version.
@@ -204,7 +204,9 @@ async fn signatures_verify_on_any_node_and_are_audited() {
             let other = &nodes[(index + 1) % 3];
             let request = verify_request(&signing_key, signed.version, b"a release", &signed.signature);
             other.crypto().verify(request).await.expect("signature should verify");
-            let (name, version, message) = (mac_key.clone(), generated.version, b"a cookie".to_vec());
+            let name = mac_key.clone();
+            let version = generated.version;
+            let message = b"a cookie".to_vec();
             let request = kms::VerifyMacRequest { name, version, message, mac: generated.mac, ..Default::default() };
             other.crypto().verify_mac(request.clone()).await.expect("MAC should verify");
             let truncated = kms::VerifyMacRequest { mac: request.mac[..32].to_vec(), ..request };
@@ -270,15 +272,14 @@ async fn destroyed_version_keeps_public_key_but_cannot_sign() {
 async fn long_messages_are_signed_by_digest() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    let (p384, ed25519) = (
-        create_key_with(&client, "p384", Algorithm::EcdsaP384Sha384).await.name,
-        create_key_with(&client, "ed25519", Algorithm::Ed25519).await.name,
-    );
+    let p384 = create_key_with(&client, "p384", Algorithm::EcdsaP384Sha384).await.name;
+    let ed25519 = create_key_with(&client, "ed25519", Algorithm::Ed25519).await.name;
     let long: Vec<u8> = (0..300_000_u32).map(|n| n as u8).collect();
     for length in [0, 1, 65_536, 65_537, 300_000] {
         let message = &long[..length];
         let signed = signing::sign(&client, &p384, 0, message).await.expect("signs");
-        let (version, signature) = (signed.version, signed.signature);
+        let version = signed.version;
+        let signature = signed.signature;
         signing::verify(&client, &p384, version, message, signature.clone()).await.expect("verifies");
         let other = [message, b"x"].concat();
         let error = signing::verify(&client, &p384, version, other.as_slice(), signature)

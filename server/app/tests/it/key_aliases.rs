@@ -126,7 +126,8 @@ async fn call_all_operations(
     name: &str,
     output: &SampleOutputs,
 ) -> Vec<(&'static str, Result<String, Option<Reason>>)> {
-    let (crypto, keys) = (client.crypto(), client.keys());
+    let crypto = client.crypto();
+    let keys = client.keys();
     let name = format!("{PARENT}/{name}");
     let message = b"m".to_vec();
     let data_key = kms::GenerateDataKeyRequest { name: name.clone(), ..Default::default() };
@@ -137,7 +138,8 @@ async fn call_all_operations(
         ..Default::default()
     };
     let sign = kms::SignRequest { name: name.clone(), message: message.clone(), ..Default::default() };
-    let (signature, version) = (output.signature.clone(), 1);
+    let signature = output.signature.clone();
+    let version = 1;
     let verify =
         kms::VerifyRequest { name: name.clone(), version, message: message.clone(), signature, ..Default::default() };
     let mac = kms::GenerateMacRequest { name: name.clone(), version, message: message.clone(), ..Default::default() };
@@ -219,7 +221,8 @@ async fn alias_acts_as_key_and_is_audited() {
 
 /// Enrolls an operator and returns a client for it. `role` is an optional `(role, scope)` pair to grant.
 pub(crate) async fn enroll_operator(cluster: &Cluster, name: &str, role: Option<(&str, &str)>) -> Client {
-    let (client, signer) = (cluster.client().await, P256Signer::generate());
+    let client = cluster.client().await;
+    let signer = P256Signer::generate();
     let enroll =
         wire::EnrollOperatorRequest { operator_id: name.into(), spki: signer.spki_der(), ..Default::default() };
     client.operators().enroll(enroll).await.expect("enrolls");

@@ -77,7 +77,8 @@ async fn new_leader_waits_for_removed_node_lease() {
     const LEASE: Duration = Duration::from_secs(15);
     let mut nodes = Cluster::form_with_lease(3, LEASE).await;
     let leader = nodes.leader().await;
-    let (removed, successor) = ((leader + 1) % 3, (leader + 2) % 3);
+    let removed = (leader + 1) % 3;
+    let successor = (leader + 2) % 3;
     let client = nodes.node_client(successor).await;
     let (name, _) = create_key_and_encrypt(&client, "orders").await;
     let node_id = |index: usize| index as u64 + 1;
@@ -114,7 +115,8 @@ async fn new_leader_waits_for_removed_node_lease() {
     }
     let service = nodes.channel(successor);
     let is_acknowledged = || {
-        let (service, request) = (service.clone(), request.clone());
+        let service = service.clone();
+        let request = request.clone();
         async move { service.unary(request).await.is_ok() }
     };
     wait_until("the lease to expire", is_acknowledged).await;

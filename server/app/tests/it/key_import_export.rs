@@ -18,7 +18,8 @@ const WRAPPING_KEY: &str = "namespaces/default/keys/wrapping";
 const SECRET: [u8; 32] = *b"a secret of thirty-two bytes, ah";
 
 fn create_request(id: &str, algorithm: Algorithm) -> kms::CreateKeyRequest {
-    let (parent, key_id) = (PARENT.to_owned(), id.to_owned());
+    let parent = PARENT.to_owned();
+    let key_id = id.to_owned();
     kms::CreateKeyRequest { parent, key_id, algorithm: algorithm.into(), ..Default::default() }
 }
 
@@ -87,7 +88,8 @@ async fn imported_key_matches_supplied_material() {
         .expect("rotates");
     let history = list_versions(&client, &imported_key.name).await;
     let origins: Vec<_> = history.iter().map(|row| (row.version, row.origin(), row.state())).collect();
-    let (imported, enabled) = (Origin::Imported, kms::VersionState::Enabled);
+    let imported = Origin::Imported;
+    let enabled = kms::VersionState::Enabled;
     let expected = [
         (4, Origin::Generated, enabled),
         (3, imported, kms::VersionState::PreActive),
@@ -334,7 +336,8 @@ async fn check_requires_admin(cluster: &Cluster, wrapping_public: &[u8], export:
             reason(role_client.keys().export_version(export.clone()).await),
             Err(Some(Reason::PermissionDenied))
         );
-        let (name, material) = (export.name.clone(), wrap_material(wrapping_public, &[7; 32]));
+        let name = export.name.clone();
+        let material = wrap_material(wrapping_public, &[7; 32]);
         let import = kms::ImportKeyVersionRequest { name, material, ..Default::default() };
         assert_eq!(reason(role_client.keys().import_version(import).await), Err(Some(Reason::PermissionDenied)));
     }

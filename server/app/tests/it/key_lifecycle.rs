@@ -38,7 +38,8 @@ async fn create_key(client: &Client, parent: &str, id: &str, waiting_period: i64
 }
 
 async fn decrypt(client: &Client, parent: &str, ciphertext: &[u8]) -> Result<(), Option<Reason>> {
-    let (parent, ciphertext) = (parent.to_owned(), ciphertext.to_vec());
+    let parent = parent.to_owned();
+    let ciphertext = ciphertext.to_vec();
     reason(client.crypto().decrypt(kms::DecryptRequest { parent, ciphertext, ..Default::default() }).await)
 }
 
@@ -231,7 +232,8 @@ async fn pre_active_and_min_version_restrict_use() {
     let second = client.crypto().sign(sign(0)).await.expect("signs");
     assert_eq!(second.version, 2);
     let verify = |version, signature: &[u8]| {
-        let (name, signature) = (name.clone(), signature.to_vec());
+        let name = name.clone();
+        let signature = signature.to_vec();
         kms::VerifyRequest { name, version, message: b"m".to_vec(), signature, ..Default::default() }
     };
     for node in &clients {

@@ -99,10 +99,8 @@ async fn wait_for_refusals(client: &Client, name: &str, version: u32, times: u64
 async fn refused_rewrap_counts_against_refusing_key() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    let (from, to) = (
-        create_key(&client, "old", kms::Algorithm::Aes256Gcm).await,
-        create_key(&client, "new", kms::Algorithm::Aes256Gcm).await,
-    );
+    let from = create_key(&client, "old", kms::Algorithm::Aes256Gcm).await;
+    let to = create_key(&client, "new", kms::Algorithm::Aes256Gcm).await;
     let kms::DecryptRequest { parent, ciphertext, .. } = encrypt(&client, &from).await;
     disable(&client, &to, 0).await;
     let rewrap = kms::ReEncryptRequest { parent, ciphertext, destination_name: to.clone(), ..Default::default() };
@@ -120,7 +118,8 @@ async fn forged_input_does_not_count_as_use() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
     let crypto = client.crypto();
-    let (message, version) = (b"a letter".to_vec(), 1);
+    let message = b"a letter".to_vec();
+    let version = 1;
     let key = create_key(&client, "orders", kms::Algorithm::Aes256Gcm).await;
     let decrypt = encrypt(&client, &key).await;
     let mac_key = create_key(&client, "cookies", kms::Algorithm::HmacSha256).await;
@@ -154,7 +153,8 @@ async fn forged_input_does_not_count_as_use() {
         let maybe_forge = |bytes: &[u8], offset| if forged { flip_bit(bytes, offset) } else { bytes.to_vec() };
         // Offset 30 is past the header (magic, suite, flags, key ID and version), which stays intact.
         let decrypt = kms::DecryptRequest { ciphertext: maybe_forge(&decrypt.ciphertext, 30), ..decrypt.clone() };
-        let (name, message) = (mac_key.clone(), message.clone());
+        let name = mac_key.clone();
+        let message = message.clone();
         let verify_mac = kms::VerifyMacRequest {
             name,
             version,
@@ -162,9 +162,11 @@ async fn forged_input_does_not_count_as_use() {
             mac: maybe_forge(&mac, 0),
             ..Default::default()
         };
-        let (name, signature) = (signing_key.clone(), maybe_forge(&signature, 20));
+        let name = signing_key.clone();
+        let signature = maybe_forge(&signature, 20);
         let verify = kms::VerifyRequest { name, version, message, signature, ..Default::default() };
-        let (name, ciphertext) = (rsa_key.clone(), maybe_forge(&ciphertext, 100));
+        let name = rsa_key.clone();
+        let ciphertext = maybe_forge(&ciphertext, 100);
         let rsa_decrypt = kms::AsymmetricDecryptRequest { name, version, ciphertext, ..Default::default() };
         errors.push([
             crypto.decrypt(decrypt).await.expect_err("version is below min_version").to_string(),

@@ -111,8 +111,8 @@ async fn check_discovery(client: &mut Kmip) {
 
 async fn check_lifecycle(client: &mut Kmip, admin: &JsonClient) {
     let create = |algorithm: u32| {
-        let (algorithm, length) =
-            (attribute("Cryptographic Algorithm", algorithm), attribute("Cryptographic Length", 192));
+        let algorithm = attribute("Cryptographic Algorithm", algorithm);
+        let length = attribute("Cryptographic Length", 192);
         vec![Tag::OBJECT_TYPE.with(2_u32), Tag::TEMPLATE_ATTRIBUTE.with(vec![algorithm, length, name("disk")])]
     };
     assert_eq!(client.refusal(CREATE, create(2)).await, INVALID_FIELD, "3DES");
@@ -174,7 +174,8 @@ async fn check_ciphers(client: &mut Kmip, key: &str) {
 }
 
 async fn check_attributes(client: &mut Kmip, key: &str) {
-    let (which, index) = (Tag::ATTRIBUTE_NAME.with("x-Host"), Tag::ATTRIBUTE_INDEX.with(1));
+    let which = Tag::ATTRIBUTE_NAME.with("x-Host");
+    let index = Tag::ATTRIBUTE_INDEX.with(1);
     let second = |host: &str| Tag::ATTRIBUTE.with(vec![which.clone(), index.clone(), Tag::ATTRIBUTE_VALUE.with(host)]);
     for (operation, fields, expected) in [
         (ADD_ATTRIBUTE, vec![attribute("x-Host", "a")], vec![attribute("x-Host", "a")]),
@@ -197,10 +198,12 @@ async fn check_attributes(client: &mut Kmip, key: &str) {
 }
 
 async fn check_batches(client: &mut Kmip, key: &str) {
-    let (locate, get) = (|text: &str| (LOCATE, vec![name(text)]), || (GET, Vec::new()));
+    let locate = |text: &str| (LOCATE, vec![name(text)]);
+    let get = || (GET, Vec::new());
     let missing = || (GET, vec![id("missing")]);
     let on_error = |option: u32| vec![Tag::BATCH_ERROR_CONTINUATION_OPTION.with(option)];
-    let (not_found, too_large) = (Some(ITEM_NOT_FOUND), Some(RESPONSE_TOO_LARGE));
+    let not_found = Some(ITEM_NOT_FOUND);
+    let too_large = Some(RESPONSE_TOO_LARGE);
     for (number, (header, items, expected)) in [
         (Vec::new(), vec![locate("tables"), get()], vec![None, None]),
         (Vec::new(), vec![get()], vec![not_found]),
@@ -250,8 +253,8 @@ async fn check_other_clients(cluster: &Cluster, admin: &JsonClient, key: &str) {
     assert!(unknown.is_closed().await);
 
     admin.must("NamespaceService.CreateNamespace", &json!({"namespaceId": "other"})).await;
-    let (neighbor, tenant) =
-        (enroll(admin, "neighbor", NAMESPACE).await, enroll(admin, "tenant", "namespaces/other").await);
+    let neighbor = enroll(admin, "neighbor", NAMESPACE).await;
+    let tenant = enroll(admin, "tenant", "namespaces/other").await;
     for other in [&neighbor, &tenant] {
         let mut client = Kmip::connect(cluster, &other.identity).await;
         assert!(client.locate(Vec::new()).await.is_empty());
@@ -292,7 +295,8 @@ async fn check_other_clients(cluster: &Cluster, admin: &JsonClient, key: &str) {
 
 /// The policy of [`check_other_clients`] still shares the key, so the admin has every permission for it.
 async fn check_other_apis(cluster: &Cluster, admin: &JsonClient, key: &str) {
-    let (name, object) = (key_name(key), json!({"parent": NAMESPACE, "identifier": key}));
+    let name = key_name(key);
+    let object = json!({"parent": NAMESPACE, "identifier": key});
     let recipient = crypto::asymmetric::KeyType::Rsa2048.generate().expect("generates").public;
     admin.must("KmipService.GetKmipObject", &object).await;
     for (rpc, request, expected) in [
@@ -342,8 +346,10 @@ async fn check_other_apis(cluster: &Cluster, admin: &JsonClient, key: &str) {
 }
 
 async fn check_import_and_svid(cluster: &Cluster, admin: &JsonClient) {
-    let (agent, entry) = (admin.enroll_agent("edge", &[NAMESPACE]).await, admin.create_entry("ceph").await);
-    let (signer, owner) = (P256Signer::generate(), "spiffe://test.chancery/ns/default/ceph");
+    let agent = admin.enroll_agent("edge", &[NAMESPACE]).await;
+    let entry = admin.create_entry("ceph").await;
+    let signer = P256Signer::generate();
+    let owner = "spiffe://test.chancery/ns/default/ceph";
     let csr = STANDARD.encode(ca::certificate_request(&signer).expect("build CSR"));
     let issued = agent.must("SvidService.IssueX509Svid", &json!({"entry": entry, "csr": csr})).await;
     let chain = issued["chain"].as_array().expect("has a chain").iter().map(decode_bytes).collect();
@@ -499,7 +505,8 @@ impl Kmip {
 async fn enroll(admin: &JsonClient, name: &str, namespace: &str) -> Enrolled {
     let role = json!({"loginRole": {"name": format!("loginRoles/{name}"), "namespace": namespace}});
     let role = admin.must("LoginRoleService.SetLoginRole", &role).await;
-    let (signer, day) = (P256Signer::generate(), Millis::from_days(1));
+    let signer = P256Signer::generate();
+    let day = Millis::from_days(1);
     let certificate = ca::self_signed(&signer, name, now().before(day), now().after(day)).expect("signs");
     let request = json!({"name": role["name"], "certificate": STANDARD.encode(&certificate)});
     let token = admin.must("LoginRoleService.CreateLoginSecret", &request).await["name"].clone();

@@ -17,7 +17,8 @@ async fn login_role_accepts_only_its_own_secret_ids_and_jwts() {
     let admin = JsonClient::admin(&cluster);
     let anonymous = admin.with_identity(&Identity::anonymous());
     let set = async |name: &str, mut role: Value| {
-        (role["name"], role["namespace"]) = (json!(format!("loginRoles/{name}")), json!("namespaces/default"));
+        role["name"] = json!(format!("loginRoles/{name}"));
+        role["namespace"] = json!("namespaces/default");
         admin.must("LoginRoleService.SetLoginRole", &json!({"loginRole": role})).await
     };
     let login = async |request: Value| {

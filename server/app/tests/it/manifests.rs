@@ -69,7 +69,8 @@ impl manifest::Cluster for Caller {
 impl Caller {
     /// Enrolls an operator with one role.
     async fn enroll(cluster: &Cluster, name: &str, role: &str, scope: &str) -> Self {
-        let (signer, admin) = (P256Signer::generate(), JsonClient::admin(cluster));
+        let signer = P256Signer::generate();
+        let admin = JsonClient::admin(cluster);
         admin.must("AuthorityService.GetApiTls", &json!({})).await;
         let request =
             wire::EnrollOperatorRequest { operator_id: name.into(), spki: signer.spki_der(), ..Default::default() };

@@ -96,7 +96,8 @@ async fn values_are_masked_with_pinned_versions_and_shown_as_policy_allows() {
     // The redacted view does not use the key. Versions are listed newest first.
     wait_until("the key activity", || async {
         let response = admin.must("KeyService.ListKeyVersions", &json!({"parent": CARDS})).await;
-        let (new, old) = (&response["versions"][0]["activity"], &response["versions"][1]["activity"]);
+        let new = &response["versions"][0]["activity"];
+        let old = &response["versions"][1]["activity"];
         [&old["protectCount"], &old["processCount"], &old["rewrapCount"], &new["protectCount"]].map(Value::as_str)
             == ["2", "3", "1", "2"].map(Some)
     })

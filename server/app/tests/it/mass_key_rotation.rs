@@ -85,7 +85,8 @@ async fn use_keys(client: Client, ciphertexts: Arc<Vec<Vec<u8>>>, stop: Arc<Atom
 
 /// Returns the primary version of each key, by key name.
 async fn primary_versions(client: &Client) -> BTreeMap<String, u32> {
-    let (mut versions, mut page_token) = (BTreeMap::new(), String::new());
+    let mut versions = BTreeMap::new();
+    let mut page_token = String::new();
     loop {
         let list =
             kms::ListKeysRequest { parent: NAMESPACE.into(), page_size: 1_000, page_token, ..Default::default() };
@@ -129,9 +130,11 @@ async fn many_due_keys_each_rotate_once() {
 
     // The backlog is visible immediately: this scrape happens long before the last rotation.
     let due = async || gauge(&cluster.metrics(leader).await, "chancery_rotations_due");
-    let (started, initially_due) = (Instant::now(), due().await);
+    let started = Instant::now();
+    let initially_due = due().await;
     assert!(initially_due > 0, "metrics should report due rotations");
-    let (stop, ciphertexts) = (Arc::new(AtomicBool::new(false)), Arc::new(ciphertexts));
+    let stop = Arc::new(AtomicBool::new(false));
+    let ciphertexts = Arc::new(ciphertexts);
     let mut workers = Vec::new();
     for node in 0..3 {
         let node_client = cluster.node_client(node).await;

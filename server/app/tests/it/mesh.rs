@@ -49,8 +49,8 @@ async fn agent_status(client: &Client) -> access::AgentPolicyStatus {
 async fn agent_receives_policy_and_reports_only_its_own_services() {
     let nodes = Cluster::form(1).await;
     let client = nodes.client().await;
-    let (agent, other) =
-        (enroll_agent(&nodes, &client, "edge", &[]).await, enroll_agent(&nodes, &client, "other", &[]).await);
+    let agent = enroll_agent(&nodes, &client, "edge", &[]).await;
+    let other = enroll_agent(&nodes, &client, "other", &[]).await;
     assert_eq!(reason(client.mesh().watch(access::WatchMeshRequest::default()).await), Some(Reason::PermissionDenied));
     let mut stream = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
     let heartbeat = stream.next().await.expect("is open").expect("has a heartbeat");
@@ -99,7 +99,8 @@ async fn agent_receives_policy_and_reports_only_its_own_services() {
     assert_eq!(rejected(&other, vec![denial(&api.spiffe_id)]).await.ok(), Some(1));
     assert_eq!(reason(rejected(&agent, vec![denial(&api.spiffe_id); 129]).await), Some(Reason::LimitExceeded));
     let search = async || {
-        let (namespace, action) = ("default".to_owned(), "MeshService.HttpRequest".to_owned());
+        let namespace = "default".to_owned();
+        let action = "MeshService.HttpRequest".to_owned();
         client
             .audit()
             .search(SearchRequest { namespace, action, ..Default::default() })
@@ -197,8 +198,8 @@ async fn node_without_lease_ends_mesh_streams_but_shows_its_status() {
     create_entry(&client, "api", ca::MeshMode::Monitor).await;
     nodes.wait_caught_up(0).await;
     let (address, _) = nodes.api_endpoint(0);
-    let (agent, client) =
-        (agent.for_address(&address).expect("is a node"), client.for_address(&address).expect("is a node"));
+    let agent = agent.for_address(&address).expect("is a node");
+    let client = client.for_address(&address).expect("is a node");
     let mut stream = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
     next_changes(&mut stream).await.expect("is open");
     nodes.stop(1).await;

@@ -58,7 +58,8 @@ async fn revocation_lists_remaining_access_and_revokes_known_secrets() {
             .await;
         root.with_bearer(text(&created["token"]))
     };
-    let (her_scim, other_scim) = (scim_token(&mallory).await, scim_token(&root).await);
+    let her_scim = scim_token(&mallory).await;
+    let other_scim = scim_token(&root).await;
     mallory.enroll_agent("edge", &["namespaces/default"]).await;
     set_up_profile(&mallory).await;
     root.with_key(&key).create_entry("hers").await;

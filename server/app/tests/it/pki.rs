@@ -93,7 +93,8 @@ impl CompanyRoot {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs openssl"]
 async fn issues_revokes_and_renews_under_a_company_root() {
-    let (cluster, root) = (Cluster::form(1).await, CompanyRoot::new());
+    let cluster = Cluster::form(1).await;
+    let root = CompanyRoot::new();
     let admin = JsonClient::admin(&cluster);
     let old_import = set_up_issuer(&admin, &root).await;
     let requester = admin.enroll_operator("web").await;
@@ -220,7 +221,8 @@ fn certificate_request(name: &str) -> Value {
 
 /// Returns the serial numbers on all pages of a list.
 async fn serials(client: &JsonClient, request: &Value) -> Vec<Value> {
-    let (mut request, mut serials) = (request.clone(), Vec::new());
+    let mut request = request.clone();
+    let mut serials = Vec::new();
     loop {
         let page = client.must(LIST, &request).await;
         serials.extend(items(&page["certificates"]).iter().map(|certificate| certificate["serial"].clone()));

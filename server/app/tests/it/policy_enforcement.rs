@@ -120,7 +120,8 @@ async fn check_pinned_recipient(cluster: &Cluster, admin: &JsonClient, decryptio
 
     // The SDK encrypts and decrypts an envelope under the pin.
     let keys = KmsKeyProvider::new(cluster.client().await, CARDS.to_owned()).with_recipient_key(key);
-    let (binding, large) = (AssociatedData::new("default", [("a", "b")]).expect("valid context"), vec![7; 70_000]);
+    let binding = AssociatedData::new("default", [("a", "b")]).expect("valid context");
+    let large = vec![7; 70_000];
     let envelope = encrypt_value(&keys, &binding, &large).await.expect("encrypts");
     assert_eq!(decrypt_value(&keys, &binding, &envelope).await.expect("decrypts").expose(), large.as_slice());
 
@@ -144,7 +145,8 @@ async fn key_scoped_decrypter_is_denied_other_keys() {
     let (cluster, admin) = set_up().await;
     let app = admin.enroll_operator("app").await;
     admin.grant("operators/app", "key-decrypter", CARDS).await;
-    let (cards, payroll) = (admin.ciphertexts(CARDS).await.0, admin.ciphertexts(PAYROLL).await.0);
+    let cards = admin.ciphertexts(CARDS).await.0;
+    let payroll = admin.ciphertexts(PAYROLL).await.0;
 
     assert_eq!(app.must("CryptoService.Decrypt", &decrypt(&cards)).await["plaintext"], "aGk=");
     assert_eq!(refusal(&app, "CryptoService.Encrypt", &json!({"name": CARDS})).await.reason, Reason::PermissionDenied);
@@ -201,7 +203,9 @@ async fn label_scope_cannot_be_entered_or_left_by_relabeling() {
 async fn policies_on_key_use_cover_batches_streams_and_re_encryption() {
     let (cluster, admin) = set_up().await;
     let (ciphertext, stream) = admin.ciphertexts(CARDS).await;
-    let (none, ours, theirs) = (json!({}), json!({"tenant": "a"}), json!({"tenant": "b"}));
+    let none = json!({});
+    let ours = json!({"tenant": "a"});
+    let theirs = json!({"tenant": "b"});
     let re_encrypt = |key: &str, context: &Value| {
         json!({
             "parent": NAMESPACE, "ciphertext": ciphertext, "destinationName": key, "destinationContext": context,
@@ -288,7 +292,9 @@ async fn policies_require_algorithms_rotation_periods_and_ttls() {
         unless { context.settings has ttl && context.settings.ttl <= duration("30m") };"#;
     apply(&admin, NAMESPACE, policy).await;
 
-    let (aes, month, year) = ("ALGORITHM_AES_256_GCM", Some("2592000s"), Some("31536000s"));
+    let aes = "ALGORITHM_AES_256_GCM";
+    let month = Some("2592000s");
+    let year = Some("31536000s");
     let key = |algorithm: &str, period: Option<&str>| {
         json!({
             "parent": NAMESPACE, "keyId": "new", "algorithm": algorithm, "rotationPeriod": period,
@@ -342,7 +348,8 @@ async fn policies_require_algorithms_rotation_periods_and_ttls() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn bad_policies_fail_closed_and_a_break_glass_admin_can_fix_them() {
     let (cluster, admin) = set_up().await;
-    let (token, cards) = (admin.with_access_token().await, json!({"name": CARDS}));
+    let token = admin.with_access_token().await;
+    let cards = json!({"name": CARDS});
     token.must("PolicyService.ListPolicies", &json!({"parent": "cluster"})).await;
 
     // Cedar alone would skip the statement that overflows, and the admin role would allow the call.
@@ -372,11 +379,9 @@ async fn bad_policies_fail_closed_and_a_break_glass_admin_can_fix_them() {
 async fn under_approval_rules_only_delegated_roles_use_keys_and_work_alone() {
     const OTHER: &str = "namespaces/other";
     let (cluster, admin) = set_up().await;
-    let (alice, tenant, ci) = (
-        admin.enroll_operator("alice").await,
-        admin.enroll_operator("tenant").await,
-        admin.enroll_operator("ci").await,
-    );
+    let alice = admin.enroll_operator("alice").await;
+    let tenant = admin.enroll_operator("tenant").await;
+    let ci = admin.enroll_operator("ci").await;
     for (name, role, scope) in [
         ("alice", "admin", "cluster"),
         ("alice", "key-admin", NAMESPACE),
@@ -459,7 +464,8 @@ async fn namespace_policy_cannot_reach_outside_its_namespace() {
     let changes = json!({"set": {"own": "permit (principal, action, resource);"}});
     let quota = json!({"namespace": {"name": NAMESPACE, "maxKeys": 10}, "updateMask": "maxKeys"});
     let re_encrypt = json!({"parent": NAMESPACE, "ciphertext": ciphertext, "destinationName": FOREIGN});
-    let (hidden, denied) = (Reason::NotFound, Reason::PermissionDenied);
+    let hidden = Reason::NotFound;
+    let denied = Reason::PermissionDenied;
     for (rpc, request, reason) in [
         ("CryptoService.Encrypt", json!({"name": FOREIGN}), hidden),
         ("CryptoService.ReEncrypt", re_encrypt, hidden),
@@ -481,8 +487,8 @@ async fn namespace_policy_cannot_reach_outside_its_namespace() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn request_cannot_multiply_the_work_of_a_namespace_policy() {
     let (cluster, admin) = set_up().await;
-    let (encrypt, with_id) =
-        ("CryptoService.Encrypt", |bytes: usize| json!({"name": CARDS, "context": {"id": "y".repeat(bytes)}}));
+    let encrypt = "CryptoService.Encrypt";
+    let with_id = |bytes: usize| json!({"name": CARDS, "context": {"id": "y".repeat(bytes)}});
     admin.must(encrypt, &with_id(1_025)).await;
     let policy = format!(
         r#"forbid (principal, action == Action::"Encrypt", resource)
@@ -534,7 +540,8 @@ async fn expiring_grant_and_policy_change_end_a_watch() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn required_posture_must_be_reported_by_the_delivering_agent() {
     let (cluster, admin) = set_up().await;
-    let (agent, other_agent) = (admin.enroll_agent("edge", &[NAMESPACE]).await, admin.enroll_agent("other", &[]).await);
+    let agent = admin.enroll_agent("edge", &[NAMESPACE]).await;
+    let other_agent = admin.enroll_agent("other", &[]).await;
     let workload = agent.with_x509_svid(&admin.create_entry("api").await).await;
     admin.grant("spiffe://test.chancery/ns/default/api", "key-user", NAMESPACE).await;
     let require = |attribute: &str| {
@@ -578,7 +585,8 @@ async fn policies_see_the_source_address() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn risk_and_posture_changes_end_a_watch() {
     let (cluster, admin) = set_up().await;
-    let (agent, principal) = (admin.enroll_agent("edge", &[NAMESPACE]).await, "spiffe://test.chancery/ns/default/api");
+    let agent = admin.enroll_agent("edge", &[NAMESPACE]).await;
+    let principal = "spiffe://test.chancery/ns/default/api";
     let workload = agent.with_x509_svid(&admin.create_entry("api").await).await;
     admin.grant(principal, "auditor", NAMESPACE).await;
     let policy = r#"

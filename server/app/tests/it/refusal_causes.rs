@@ -35,7 +35,8 @@ async fn causes_survive_forwarding_and_retries() {
 async fn hidden_and_missing_keys_have_the_same_cause() {
     let cluster = Cluster::form(1).await;
     let admin = JsonClient::admin(&cluster);
-    let (outsider, name) = (admin.enroll_operator("eve").await, "namespaces/default/keys/orders");
+    let outsider = admin.enroll_operator("eve").await;
+    let name = "namespaces/default/keys/orders";
     let get = async |client: &JsonClient| {
         let grpc = client.call("KeyService.GetKey", &json!({"name": name})).await.expect_err("is refused");
         assert_eq!(client.http("GET", &format!("/v1/{name}"), None).await, Err(grpc.clone()));

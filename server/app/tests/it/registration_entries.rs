@@ -46,7 +46,8 @@ pub(crate) fn entry(namespace: &str, name: &str, selectors: Vec<String>) -> ca::
         selectors,
         ..Default::default()
     };
-    let (parent, entry_id) = (format!("namespaces/{namespace}"), name.to_owned());
+    let parent = format!("namespaces/{namespace}");
+    let entry_id = name.to_owned();
     ca::CreateEntryRequest { parent, entry_id, entry: Some(entry), ..Default::default() }
 }
 
@@ -336,10 +337,8 @@ async fn tainted_authority_stops_signing_and_is_removed() {
         find_in_state(S::Active).await.is_some() && find_in_state(S::Published).await.is_some()
     })
     .await;
-    let (active, standby) = (
-        find_in_state(S::Active).await.expect("should be present"),
-        find_in_state(S::Published).await.expect("should be present"),
-    );
+    let active = find_in_state(S::Active).await.expect("should be present");
+    let standby = find_in_state(S::Published).await.expect("should be present");
     let acknowledge = async |sequence, replacing| {
         let request = ca::AckBundleRequest { sequence, replacement_pending: replacing, ..Default::default() };
         agent.agents().ack_bundle(request).await.expect("ack_bundle should succeed");
@@ -389,7 +388,8 @@ async fn tainted_authority_stops_signing_and_is_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn only_an_agent_in_the_selected_group_is_issued_an_svid() {
     let nodes = Cluster::form(1).await;
-    let (client, admin) = (nodes.client().await, JsonClient::admin(&nodes));
+    let client = nodes.client().await;
+    let admin = JsonClient::admin(&nodes);
     let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
     admin.must("GroupService.CreateGroup", &json!({"groupId": "web"})).await;
     let selectors = vec!["unix:uid:1".to_owned(), "agent:group:web".to_owned()];
@@ -408,7 +408,8 @@ async fn only_an_agent_in_the_selected_group_is_issued_an_svid() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backoff_header_is_sent_only_to_agents() {
     let nodes = Cluster::form(1).await;
-    let (kind, agent_id) = (cluster::JoinTokenKind::Agent.into(), "edge".to_owned());
+    let kind = cluster::JoinTokenKind::Agent.into();
+    let agent_id = "edge".to_owned();
     let request = cluster::CreateJoinTokenRequest { kind, agent_id, ..Default::default() };
     let token = nodes.node_client(0).await.cluster().create_join_token(request).await.expect("create token").token;
     let identity = Identity::self_signed(&P256Signer::generate(), "agents/edge", now()).expect("build identity");

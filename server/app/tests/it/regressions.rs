@@ -155,7 +155,8 @@ async fn repeated_conflicts_abort_with_retry_delay() {
     use tonic_types::StatusExt as _;
     let cluster = Cluster::form(1).await;
     // An admin's last attempt cannot conflict.
-    let (admin, key) = (crate::support::json_client::JsonClient::admin(&cluster), P256Signer::generate());
+    let admin = crate::support::json_client::JsonClient::admin(&cluster);
+    let key = P256Signer::generate();
     let enroll = wire::EnrollOperatorRequest { operator_id: "ann".into(), spki: key.spki_der(), ..Default::default() };
     cluster.client().await.operators().enroll(enroll).await.expect("enrolls");
     admin.grant("operators/ann", "policy-admin", "cluster").await;

@@ -46,7 +46,8 @@ async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
     let mut register = entry("default", "api", vec!["unix:uid:1000".to_owned()]);
     register.entry = register.entry.map(|entry| ca::Entry { mesh: ca::MeshMode::Enforce.into(), ..entry });
     admin.entries().create(register).await.expect("registers");
-    let (parent, key_id) = ("namespaces/default".to_owned(), "payroll".to_owned());
+    let parent = "namespaces/default".to_owned();
+    let key_id = "payroll".to_owned();
     admin.keys().create(kms::CreateKeyRequest { parent, key_id, ..Default::default() }).await.expect("creates");
     let canary = security::CreateCanaryRequest { key: CANARY.to_owned(), ..Default::default() };
     admin.detection().create_canary(canary).await.expect("marks the key");
@@ -118,8 +119,9 @@ async fn stolen_credentials_are_revoked_alone(nodes: &Cluster) {
         let app = admin.enroll_operator(api).await;
         admin.grant(&format!("operators/{api}"), "key-user", "namespaces/default").await;
         let own = app.with_access_token().await;
-        let (native, vault, aws) =
-            (app.with_access_token().await, Vault::of(nodes, &app).await, Aws::of(nodes, &app).await);
+        let native = app.with_access_token().await;
+        let vault = Vault::of(nodes, &app).await;
+        let aws = Aws::of(nodes, &app).await;
         let steal = async || match api {
             "native" => native.call("CryptoService.Encrypt", &json!({"name": bait["name"]})).await.is_ok(),
             "vault" => vault.send("PUT", "transit/encrypt/bait", json!({"plaintext": "aGk="})).await.0 == 200,

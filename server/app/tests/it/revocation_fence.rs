@@ -57,7 +57,8 @@ async fn acknowledged_disable_is_enforced_on_every_node() {
         let entry_node = nodes[round % 3].clone();
         disable(&entry_node, &name).await.expect("disables");
         let requests = nodes.iter().map(|node| {
-            let (node, request) = (node.clone(), decrypt_request(&ciphertext));
+            let node = node.clone();
+            let request = decrypt_request(&ciphertext);
             async move { node.crypto().decrypt(request).await.map(drop).map_err(|error| error.reason()) }
         });
         for result in futures::future::join_all(requests).await {
@@ -267,7 +268,8 @@ async fn fence_skips_cleanly_stopped_node() {
     // A node has only a second to return its lease, and a new leader does not know that it has.
     for attempt in 1.. {
         let leader = cluster.leader().await;
-        let (client, follower) = (cluster.node_client(leader).await, (leader + 1) % 3);
+        let client = cluster.node_client(leader).await;
+        let follower = (leader + 1) % 3;
         // The encryption shows that the follower holds a lease.
         let (name, _) = create_key_and_encrypt(&cluster.node_client(follower).await, &format!("key-{attempt}")).await;
         cluster.stop(follower).await;

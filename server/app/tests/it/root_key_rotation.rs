@@ -222,7 +222,8 @@ async fn node_killed_at_any_rotation_step_recovers() {
         let leader = cluster.leader().await;
         let victim = if kill_leader { leader } else { (leader + 1) % 3 };
         rotate_root_key(&client).await;
-        let (dir, node) = (cluster.dir(victim), u64::try_from(victim).expect("small") + 1);
+        let dir = cluster.dir(victim);
+        let node = u64::try_from(victim).expect("small") + 1;
         wait_until_promptly(&format!("{step:?} in round {round}"), || step.is_reached(&client, &dir, node, epoch))
             .await;
         cluster.kill(victim).await;

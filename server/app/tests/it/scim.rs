@@ -102,13 +102,14 @@ async fn create(http: Http<'_>, token: &str, collection: &str, resource: Value) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn deactivation_ends_access_on_every_node() {
     let cluster = Cluster::form(3).await;
-    let (client, corp) = (cluster.client().await, Provider::new("corp"));
+    let client = cluster.client().await;
+    let corp = Provider::new("corp");
     let token = corp.register(&client, "").await;
     let follower = anonymous(&cluster, (cluster.leader().await + 1) % 3);
     let id = create(follower, &token, "Users", json!({ "userName": "Alice" })).await;
     let earlier = now().as_unix_seconds() - 5;
-    let (alice, bob) =
-        (corp.credentials(&client, "alice", earlier).await, corp.credentials(&client, "bob", earlier).await);
+    let alice = corp.credentials(&client, "alice", earlier).await;
+    let bob = corp.credentials(&client, "bob", earlier).await;
     assert_eq!(accepted(follower, &alice).await, [true; 2]);
 
     for active in ["False", "True"] {
@@ -130,7 +131,8 @@ async fn deactivation_ends_access_on_every_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_provider_manages_only_its_own_users_and_groups() {
     let cluster = Cluster::form(1).await;
-    let (client, http) = (cluster.client().await, anonymous(&cluster, 0));
+    let client = cluster.client().await;
+    let http = anonymous(&cluster, 0);
     let token = Provider::new("corp").register(&client, "").await;
     let foreign = Provider::new("other").register(&client, "").await;
     let mut ids = Vec::new();
@@ -193,7 +195,8 @@ async fn a_provider_manages_only_its_own_users_and_groups() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_flood_of_changes_does_not_starve_an_admin() {
     let cluster = Cluster::form(1).await;
-    let (client, http) = (cluster.client().await, anonymous(&cluster, 0));
+    let client = cluster.client().await;
+    let http = anonymous(&cluster, 0);
     let token = Provider::new("corp").register(&client, "").await;
     let request = format!("PATCH Groups/{}", create(http, &token, "Groups", json!({ "displayName": "Eng" })).await);
     let is_done = AtomicBool::new(false);
@@ -220,7 +223,8 @@ async fn a_flood_of_changes_does_not_starve_an_admin() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn nothing_else_in_a_request_blocks_a_deactivation_or_a_removal() {
     let cluster = Cluster::form(1).await;
-    let (client, http) = (cluster.client().await, anonymous(&cluster, 0));
+    let client = cluster.client().await;
+    let http = anonymous(&cluster, 0);
     let token = Provider::new("corp").register(&client, "").await;
     let stays = create(http, &token, "Users", json!({ "userName": "taken" })).await;
     let leaves = create(http, &token, "Users", json!({ "userName": "eve" })).await;
@@ -243,13 +247,15 @@ async fn nothing_else_in_a_request_blocks_a_deactivation_or_a_removal() {
         ("PUT", json!({ "active": false }).to_string(), 400),
     ] {
         assert_eq!(send("PATCH", &user, patch(json!([set("active", json!(true))]))).await.1["active"], true);
-        let (path, authorization) = (format!("/scim/v2/corp/{user}"), format!("Bearer {token}"));
+        let path = format!("/scim/v2/corp/{user}");
+        let authorization = format!("Bearer {token}");
         let headers = [("authorization", authorization.as_str())];
         assert_eq!(http.send(method, &path, &headers, body.clone().into_bytes()).await.status(), status, "{body}");
         assert_eq!(send("GET", &user, Value::Null).await.1["active"], false, "{body}");
     }
 
-    let (both, rest) = (json!([{ "value": stays }, { "value": leaves }]), json!([{ "value": stays }]));
+    let both = json!([{ "value": stays }, { "value": leaves }]);
+    let rest = json!([{ "value": stays }]);
     let removal = json!({ "op": "remove", "path": "members", "value": [{ "value": leaves }] });
     let partly_readable = json!({ "op": "remove", "path": "members", "value": [{}, { "value": leaves }] });
     for (method, body, status, members) in [

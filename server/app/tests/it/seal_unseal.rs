@@ -36,7 +36,8 @@ async fn is_sealed(cluster: &Cluster, index: usize) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn failed_init_can_be_retried() {
     let (_slot, config) = Cluster::reserve_slot(Default::default());
-    let (dir, stop) = (config.data_dir.clone(), CancellationToken::new());
+    let dir = config.data_dir.clone();
+    let stop = CancellationToken::new();
     let running = tokio::spawn(server::run(config, None, Default::default(), stop.clone()));
     let socket = dir.join("admin.sock");
     wait_until("the admin socket", || async { unix_channel(&socket).await.is_ok() }).await;
@@ -78,7 +79,8 @@ fn flip_bit(path: &Path, offset: u64) {
     let mut files: Vec<_> = std::fs::read_dir(path).into_iter().flatten().flatten().map(|file| file.path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "wal" || extension == "log"));
     let path = files.into_iter().min().unwrap_or_else(|| path.to_owned());
-    let (file, mut byte) = (File::options().read(true).write(true).open(path).expect("opens"), [0]);
+    let file = File::options().read(true).write(true).open(path).expect("opens");
+    let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("reads");
     file.write_all_at(&[byte[0] ^ 1], offset).expect("writes");
 }
@@ -88,7 +90,8 @@ fn flip_bit(path: &Path, offset: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn flipped_bit_in_any_file_is_reported_or_repaired() {
     let mut cluster = Cluster::form(1).await;
-    let (dir, client) = (cluster.dir(0), cluster.client().await);
+    let dir = cluster.dir(0);
+    let client = cluster.client().await;
     create_key(&client, "orders").await;
     let is_healthy = async || {
         let status = client.cluster().status(wire::GetStatusRequest {}).await;
@@ -179,10 +182,12 @@ async fn anonymous_guesses_do_not_make_a_remote_unseal_fail() {
             _ => (passphrase(b"a guess that is long enough"), vec![passphrase(PASSPHRASE)]),
         };
         // The guesses even come from the operator's own address.
-        let (mut guessers, (failed, mut failures)) = (tokio::task::JoinSet::new(), tokio::sync::watch::channel(0));
+        let mut guessers = tokio::task::JoinSet::new();
+        let (failed, mut failures) = tokio::sync::watch::channel(0);
         for _ in 0..3 {
-            let (channel, guess, failed) =
-                (cluster.channel_as(0, &Identity::anonymous()), guess.clone(), failed.clone());
+            let channel = cluster.channel_as(0, &Identity::anonymous());
+            let guess = guess.clone();
+            let failed = failed.clone();
             guessers.spawn(async move {
                 while channel.unary(guess.clone()).await.is_err() {
                     failed.send_modify(|count| *count += 1);

@@ -44,13 +44,15 @@ async fn high_risk_principals(client: &Client) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn only_an_authentic_event_revokes_sessions() {
     let cluster = Cluster::form(1).await;
-    let (client, http) = (cluster.client().await, anonymous(&cluster, 0));
-    let (corp, other) = (Provider::new("corp"), Provider::new("other"));
+    let client = cluster.client().await;
+    let http = anonymous(&cluster, 0);
+    let corp = Provider::new("corp");
+    let other = Provider::new("other");
     corp.register(&client, SIGNALS_AUDIENCE).await;
     other.register(&client, "").await;
     let time = now().as_unix_seconds();
-    let (alice, namesake) =
-        (corp.credentials(&client, "alice", time).await, other.credentials(&client, "alice", time).await);
+    let alice = corp.credentials(&client, "alice", time).await;
+    let namesake = other.credentials(&client, "alice", time).await;
     let revocation = event(&corp, "session-revoked", time);
 
     let mut for_another_receiver = revocation.clone();

@@ -112,9 +112,11 @@ async fn constant_changes_of_a_policy_admin_do_not_make_an_admin_conflict() {
     let policy = |number: u32| {
         format!("// {number}\npermit (principal == Operator::\"eve\", action, resource) when {{ false }};")
     };
-    let (mut flood, (changed, mut changes)) = (JoinSet::new(), tokio::sync::watch::channel(0));
+    let mut flood = JoinSet::new();
+    let (changed, mut changes) = tokio::sync::watch::channel(0);
     for task in 0..8 {
-        let (eve, changed) = (eve.clone(), changed.clone());
+        let eve = eve.clone();
+        let changed = changed.clone();
         let role = binding(&format!("spiffe://test.chancery/ns/evil/w{task}"), "key-user");
         flood.spawn(async move {
             for number in 0..u32::MAX {
@@ -145,11 +147,12 @@ async fn constant_changes_of_a_policy_admin_do_not_make_an_admin_conflict() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn two_namespaces_leave_encryption_streams_for_a_third() {
     let (cluster, _admin) = set_up().await;
-    let (mut open, mut counts) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut counts = Vec::new();
     let default = "namespaces/default";
     for (name, namespace) in [("a", EVIL), ("b", EVIL), ("c", default), ("d", default), ("pat", PAY)] {
-        let (channel, before) =
-            (cluster.channel_as(0, &enroll(&cluster, name, "key-user", namespace).await), open.len());
+        let channel = cluster.channel_as(0, &enroll(&cluster, name, "key-user", namespace).await);
+        let before = open.len();
         let messages = || tokio_stream::once(start_message(namespace)).chain(tokio_stream::pending());
         while let Ok(stream) = channel.streaming(messages()).await {
             open.push(stream);
@@ -164,7 +167,8 @@ async fn two_namespaces_leave_encryption_streams_for_a_third() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn one_caller_leaves_memory_for_the_partial_requests_of_others() {
     let (cluster, _admin) = set_up().await;
-    let (eve, pat) = (enroll(&cluster, "eve", "key-user", EVIL).await, enroll(&cluster, "pat", "key-user", PAY).await);
+    let eve = enroll(&cluster, "eve", "key-user", EVIL).await;
+    let pat = enroll(&cluster, "pat", "key-user", PAY).await;
     let mut stalled = JoinSet::new();
     let refusal = loop {
         let channel = cluster.channel_as(0, &eve);
@@ -218,7 +222,8 @@ async fn watch_sends_a_large_namespace_in_parts() {
         let message = watch.next().await.expect("continues").expect("has a message");
         (message["entries"].as_array().map_or(0, Vec::len), message["hasMore"] == true)
     };
-    let (first, second) = (next().await, next().await);
+    let first = next().await;
+    let second = next().await;
     assert_eq!((first.0 + second.0, first.1, second.1), (300, true, false));
     admin.create_entry("last").await;
     assert_eq!(next().await, (1, false));

@@ -17,7 +17,8 @@ const KEYS: &str = "https://node/v1/namespaces/default/keys";
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn draining_leader_serves_calls_and_closes_their_connections() {
     let mut cluster = Cluster::form(2).await;
-    let (client, leader) = (cluster.client().await, cluster.leader().await);
+    let client = cluster.client().await;
+    let leader = cluster.leader().await;
     let connect = async |protocol| TokioIo::new(cluster.connect_tls(leader, protocol, true).await);
     let list = || Request::get(KEYS).body(Full::<Bytes>::default()).expect("valid request");
     let (mut http2, http2_connection) = http2::handshake(TokioExecutor::new(), connect("h2").await).await.expect("h2");

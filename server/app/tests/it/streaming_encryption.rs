@@ -235,7 +235,8 @@ async fn unread_response_applies_backpressure() {
         });
     let response = raw.streaming(messages).await;
     // Wait until no message has been consumed for a while.
-    let (mut last, mut idle_polls) = (0, 0);
+    let mut last = 0;
+    let mut idle_polls = 0;
     wait_until("the stream to stall", || {
         let now = consumed.load(Ordering::Relaxed);
         idle_polls = if now == last { idle_polls + 1 } else { 0 };

@@ -53,7 +53,8 @@ async fn subject_is_created_held_erased_and_created_again() {
     let destination = Destination::new();
     let cluster = Cluster::form_with_backups(3, destination.settings()).await;
     let leader = cluster.leader().await;
-    let (first, second) = (cluster.node_client((leader + 1) % 3).await, cluster.node_client((leader + 2) % 3).await);
+    let first = cluster.node_client((leader + 1) % 3).await;
+    let second = cluster.node_client((leader + 2) % 3).await;
     let subjects = first.subjects();
 
     // Concurrent first uses through two followers agree on one key.
@@ -69,7 +70,8 @@ async fn subject_is_created_held_erased_and_created_again() {
     assert_eq!([found[0].state.as_str(), found[1].state.as_str()], ["active", "absent"]);
     let name = found[0].name.clone();
     let erase_request = |erase_now| {
-        let (parent, names) = (PARENT.into(), vec![name.clone()]);
+        let parent = PARENT.into();
+        let names = vec![name.clone()];
         kms::EraseSubjectsRequest { parent, names, erase_now, ..Default::default() }
     };
     let get_receipt =

@@ -70,7 +70,8 @@ async fn update_namespace(client: &Client, path: &str, settings: Namespace) {
 
 /// Returns a TLS certificate for a DNS name or IP address with its key, and its root, which no cluster knows.
 pub(crate) fn host_certificate(name: &str) -> (Workload, Vec<u8>) {
-    let (root_key, key) = (P256Signer::generate(), P256Signer::generate());
+    let root_key = P256Signer::generate();
+    let key = P256Signer::generate();
     let serial = || ::ca::Serial::from_random(crypto::entropy::array());
     let root = ::ca::generate_api_root(&root_key, serial()).expect("creates a root");
     let request = ::ca::NodeSigningRequest {
@@ -84,7 +85,8 @@ pub(crate) fn host_certificate(name: &str) -> (Workload, Vec<u8>) {
         now: now(),
     };
     let issued = ::ca::ApiRootIssuer::new(&root, &root_key).expect("key matches").issue_node(&request).expect("signs");
-    let (serial, chain) = (issued.serial.to_hex(), vec![issued.certificate.into_der()]);
+    let serial = issued.serial.to_hex();
+    let chain = vec![issued.certificate.into_der()];
     (Workload { chain, key, serial, connection: OnceLock::new() }, root)
 }
 
@@ -111,7 +113,8 @@ async fn revoked_or_quarantined_svid_is_rejected() {
 
     let third = Workload::issue(&agent).await.expect("signs");
     assert_eq!(third.who_am_i(&nodes).await.as_deref(), Some(API));
-    let (parent, spiffe_id) = ("namespaces/default".to_owned(), API.to_owned());
+    let parent = "namespaces/default".to_owned();
+    let spiffe_id = API.to_owned();
     let quarantine = ca::QuarantineIdentityRequest {
         parent: parent.clone(),
         spiffe_id: spiffe_id.clone(),
@@ -341,7 +344,8 @@ async fn issue_profile(agent: &Client, profile: Profile) -> Result<(), Error> {
     match profile {
         Profile::X509Svid => Workload::issue(agent).await.map(drop),
         Profile::JwtSvid => {
-            let (entry, audience) = ("namespaces/default/entries/api".to_owned(), vec!["db".to_owned()]);
+            let entry = "namespaces/default/entries/api".to_owned();
+            let audience = vec!["db".to_owned()];
             let request = ca::IssueJwtSvidRequest { entry, audience, ..Default::default() };
             agent.svids().issue_jwt(request).await.map(drop)
         }

@@ -37,7 +37,9 @@ async fn wait_for_support(client: &Client, version: u32) {
 }
 
 async fn create_key(client: &Client, id: &str, description: &str) -> Result<kms::Key, Error> {
-    let (parent, key_id, description) = ("namespaces/default".to_owned(), id.to_owned(), description.to_owned());
+    let parent = "namespaces/default".to_owned();
+    let key_id = id.to_owned();
+    let description = description.to_owned();
     client.keys().create(kms::CreateKeyRequest { parent, key_id, description, ..Default::default() }).await
 }
 

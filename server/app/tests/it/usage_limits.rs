@@ -21,13 +21,15 @@ async fn create_key(client: &Client, create: kms::CreateKeyRequest) -> String {
 }
 
 async fn decrypt(client: &Client, ciphertext: &[u8]) -> Result<(), Error> {
-    let (parent, ciphertext) = ("namespaces/default".to_owned(), ciphertext.to_vec());
+    let parent = "namespaces/default".to_owned();
+    let ciphertext = ciphertext.to_vec();
     client.crypto().decrypt(kms::DecryptRequest { parent, ciphertext, ..Default::default() }).await.map(drop)
 }
 
 async fn set_limit(client: &Client, name: &str, path: &str, limit: u64) -> Result<kms::Key, Error> {
     let update_mask = Some(prost_types::FieldMask { paths: vec![path.to_owned()] });
-    let (rotate_after, usage_limit) = (limits(limit), limits(limit));
+    let rotate_after = limits(limit);
+    let usage_limit = limits(limit);
     let name = name.to_owned();
     client
         .keys()
@@ -211,7 +213,8 @@ async fn only_protecting_operations_count_toward_limit() {
     }
     assert_eq!(reason(crypto.sign(sign()).await), Err(Some(Reason::UsageExhausted)));
     for _ in 0..5 {
-        let (name, signature) = (signing_key.clone(), first.signature.clone());
+        let name = signing_key.clone();
+        let signature = first.signature.clone();
         let verify = kms::VerifyRequest { name, version: 1, message: b"m".to_vec(), signature, ..Default::default() };
         crypto.verify(verify).await.expect("verify should succeed");
     }
@@ -254,7 +257,8 @@ async fn byte_limit_counts_input_bytes() {
     // instead measures how much still fits under the limit.
     let consume = async |name: &str, bytes: usize| {
         let message = vec![7; bytes];
-        let (name, plaintext) = (name.to_owned(), message.clone());
+        let name = name.to_owned();
+        let plaintext = message.clone();
         match name.rsplit('/').next() {
             Some("signer") => crypto.sign(kms::SignRequest { name, message, ..Default::default() }).await.map(drop),
             Some("maker") => {

@@ -34,9 +34,11 @@ async fn imported_ca_issues_under_roles_and_keeps_its_revocations() {
     let native = JsonClient::admin(&cluster);
     let old_serial = Serial::from_integer(&[7]).expect("valid serial number");
     let chain = set_up_mount(&native, old_serial).await;
-    let (requester, outsider) = (native.enroll_operator("web").await, native.enroll_operator("other").await);
+    let requester = native.enroll_operator("web").await;
+    let outsider = native.enroll_operator("other").await;
     native.grant("operators/web", "certificate-requester", NAMESPACE).await;
-    let (admin, requester) = (log_in(&cluster, &native).await, log_in(&cluster, &requester).await);
+    let admin = log_in(&cluster, &native).await;
+    let requester = log_in(&cluster, &requester).await;
 
     let role = json!({
         "allowed_domains": "example.org", "allow_subdomains": "true", "key_type": "ec", "max_ttl": "240h",
@@ -136,7 +138,8 @@ async fn set_up_mount(admin: &JsonClient, serial: Serial) -> Chain {
     let public = admin.must("KeyService.GetPublicKey", &json!({"name": wrapping["name"]})).await;
 
     let key = IssuerKey::generate(IssuerKeyType::EcdsaP256).expect("generates");
-    let (subject, ttl) = (Subject::parse("CN=Old Root").expect("valid subject"), Millis::from_days(365));
+    let subject = Subject::parse("CN=Old Root").expect("valid subject");
+    let ttl = Millis::from_days(365);
     let chain = key.self_signed(&subject, 0, Serial::from_random([1; 32]), ttl, now()).expect("signs");
     let revoked = vec![RevokedCertificate { serial, revoked_at: now(), reason: RevocationReason::KeyCompromise }];
     let contents = CrlContents { number: 1, this_update: now(), next_update: now().after(ttl), revoked };
@@ -160,7 +163,8 @@ async fn set_up_mount(admin: &JsonClient, serial: Serial) -> Chain {
 fn check_key_pair(chain: &Chain, data: &Value) -> Serial {
     let der = pki_file::certificates(text(&data["certificate"]).as_bytes()).expect("a certificate").remove(0);
     let key = pki_file::private_key(text(&data["private_key"]).as_bytes()).expect("a key");
-    let (key, info) = (IssuerKey::from_pkcs8(IssuerKeyType::EcdsaP256, key.expose()), inspect(&der).expect("parses"));
+    let key = IssuerKey::from_pkcs8(IssuerKeyType::EcdsaP256, key.expose());
+    let info = inspect(&der).expect("parses");
     assert!(chain.has_issued(&der) && info.spki == key.expect("a P-256 key").spki_der());
     info.serial.expect("a serial number")
 }

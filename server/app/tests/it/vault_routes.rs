@@ -610,14 +610,16 @@ async fn evaluation(api: &Api) {
         let response = api.native.must("MountService.EvaluateVaultRequests", &json!({"requests": [given]})).await;
         text(&response["errors"][0]).to_owned()
     };
-    let (data, input) = (json!({"plaintext": "aGk="}), |hash: &str| json!({"input": "aGk=", "hash_algorithm": hash}));
+    let data = json!({"plaintext": "aGk="});
+    let input = |hash: &str| json!({"input": "aGk=", "hash_algorithm": hash});
     assert!(evaluate("PUT transit/encrypt/plain", &data, NONE).await.contains("permission denied"));
     for role in ["key-admin", "key-user", "certificate-requester"] {
         api.native.grant(text(&principal), role, "namespaces/default").await;
     }
     succeed(&api.admin, "PUT transit/keys/disabled", NONE).await;
     api.native.must("KeyService.DisableKey", &json!({"name": "namespaces/default/keys/disabled"})).await;
-    let (allowed, refused) = (json!({"common_name": "b.example.org"}), json!({"common_name": "example.com"}));
+    let allowed = json!({"common_name": "b.example.org"});
+    let refused = json!({"common_name": "example.com"});
     let cases = [
         ("PUT auth/approle/login", login, ""),
         ("PUT auth/token/renew-self", NONE, ""),

@@ -74,7 +74,8 @@ async fn both_apis_use_both_kinds_of_key() {
     assert_eq!(vault.send("PUT", "transit/decrypt/native", json!({"ciphertext": moved})).await.0, 400);
 
     // Both APIs draw on one budget, which a rewrap does not need.
-    let (native, budget) = ("namespaces/default/keys/native", json!({"items": 2, "period": "3600s"}));
+    let native = "namespaces/default/keys/native";
+    let budget = json!({"items": 2, "period": "3600s"});
     admin.must("KeyService.UpdateKey", &json!({"name": native, "budget": budget, "updateMask": "budget"})).await;
     let ciphertext = admin.ciphertexts(native).await.0;
     admin.must("CryptoService.Decrypt", &json!({"parent": "namespaces/default", "ciphertext": ciphertext})).await;
@@ -128,7 +129,8 @@ async fn a_denied_caller_cannot_tell_which_keys_exist() {
     }
     let owner = admin.enroll_operator("owner").await;
     admin.grant("operators/owner", "key-admin", "namespaces/default/keys/mine").await;
-    let (owner_token, anonymous) = (Vault::of(&cluster, &owner).await, Vault(cluster.vault_channel(0), String::new()));
+    let owner_token = Vault::of(&cluster, &owner).await;
+    let anonymous = Vault(cluster.vault_channel(0), String::new());
     for (method, route, body) in [
         ("PUT", "encrypt/KEY", json!({"plaintext": ""})),
         ("PUT", "encrypt/KEY", json!({"batch_input": [{}]})),
@@ -195,7 +197,8 @@ async fn every_front_end_audits_what_the_client_asked_for() {
     Aws::of(&cluster, &admin).await.must("CreateAlias", alias).await;
     let native = admin.enroll_operator("app").await;
     admin.grant("operators/app", "key-user", "namespaces/default").await;
-    let (app, aws) = (Vault::of(&cluster, &native).await, Aws::of(&cluster, &native).await);
+    let app = Vault::of(&cluster, &native).await;
+    let aws = Aws::of(&cluster, &native).await;
 
     for path in ["sys/raw/core", "guess/x", &format!("auth/token/lookup/{}", app.1)] {
         assert!(app.send("GET", path, Value::Null).await.0 >= 400, "{path}");

@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn rejects_implausible_clock() {
-        let (day, at) = (Millis::from_days(1).0, 1_795_305_600_000);
+        let day = Millis::from_days(1).0;
+        let at = 1_795_305_600_000;
         let hour = Millis::from_hours(1).0;
         assert!(is_accepted(at, at) && is_accepted(at + 60 * day, at) && is_accepted(at - hour, at));
         assert!(!is_accepted(at - hour - 1, at), "behind cluster time");

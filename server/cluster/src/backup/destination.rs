@@ -158,7 +158,8 @@ impl Destination {
             Self::Directory(dir) => return store::save(dir, manifest, write_backup),
             Self::Bucket { bucket, url, .. } => (bucket, url),
         };
-        let (name, file) = (store::backup_file_name(manifest), data_dir.join(UPLOAD_FILE));
+        let name = store::backup_file_name(manifest);
+        let file = data_dir.join(UPLOAD_FILE);
         // A crash may have left the file. If it cannot be removed, creating it reports the error.
         let _ = fs::remove_file(&file);
         let result = store::write_and_verify(&file, manifest, write_backup)
@@ -178,7 +179,9 @@ impl Destination {
         if let Some(name) = unreadable {
             return Err(BackupError::Failed(format!("cannot read `{name}`, which may need a part of the log")));
         }
-        let (mut kept, mut removed, mut log_start) = (1, 0, current.log_sequence);
+        let mut kept = 1;
+        let mut removed = 0;
+        let mut log_start = current.log_sequence;
         for (name, manifest) in readable.into_iter().filter(|(_, other)| other.position() < current.position()) {
             let path = self.path().join(&name);
             if kept >= retain_count {
@@ -233,7 +236,8 @@ impl Destination {
 /// Uploads a file and reads it back. An object that could not be compared is deleted, so that it never counts toward
 /// retention.
 fn upload_and_compare(bucket: &Bucket, name: &str, file: &Path) -> io::Result<()> {
-    let (mut written, mut stored) = (HashingWriter::new(io::sink()), HashingWriter::new(io::sink()));
+    let mut written = HashingWriter::new(io::sink());
+    let mut stored = HashingWriter::new(io::sink());
     io::copy(&mut File::open(file)?, &mut written)?;
     bucket.upload(name, File::open(file)?)?;
     let error = match bucket.download(name, &mut stored).map(|()| stored.hash.finish() == written.hash.finish()) {

@@ -50,7 +50,8 @@ pub fn drill(options: &DrillOptions) -> Result<DrillReport, BackupError> {
     let DrillOptions { source, config, identities, pinned } = options;
     let source = Source::open(source.as_deref(), config.as_ref())?;
     let (backup, replay) = source.load(ReplayOptions { identities, pinned, until: None }, &mut |_| {})?;
-    let (state, keyring) = (generation::dry_run(&replay.state)?, replay.keyring()?);
+    let state = generation::dry_run(&replay.state)?;
+    let keyring = replay.keyring()?;
     state.check().map_err(BackupError::Damaged)?;
     cluster_signer(&state, &keyring)?;
     let mut issuer_keys = 0;

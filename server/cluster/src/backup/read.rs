@@ -255,7 +255,9 @@ fn read_leaves(body: &mut dyn Read, on_leaf: &mut dyn FnMut(&[u8]) -> io::Result
 }
 
 fn hash(input: &mut impl Read, on_progress: &mut dyn FnMut(u64)) -> io::Result<[u8; 32]> {
-    let (mut hash, mut buffer, mut total) = (Sha256::new(), vec![0; 1 << 16], 0_u64);
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0; 1 << 16];
+    let mut total = 0_u64;
     loop {
         let read = input.read(&mut buffer)?;
         if read == 0 {

@@ -188,7 +188,8 @@ impl<'a> Replay<'a> {
                     Err(ObjectError::NodeBehind) => return Err(BackupError::NodeBehind),
                     Err(ObjectError::NoIdentity) => return Err(BackupError::NoSegmentIdentity(log.locate(sequence))),
                 }
-                (self.sequence, self.previous_sha256) = (sequence, crypto::hash::sha256(&bytes));
+                self.sequence = sequence;
+                self.previous_sha256 = crypto::hash::sha256(&bytes);
             }
         }
         Ok(())
@@ -271,7 +272,8 @@ impl<'a> Replay<'a> {
 
     /// Returns a keyring with the state's active root key.
     pub(crate) fn keyring(&self) -> Result<Keyring, BackupError> {
-        let (epoch, id) = (self.state.root_epoch(), self.state.root_keys().and_then(|row| row.id));
+        let epoch = self.state.root_epoch();
+        let id = self.state.root_keys().and_then(|row| row.id);
         let root = self.roots.iter().find(|root| root.epoch == epoch && id.is_none_or(|id| id == root.id));
         let missing =
             || BackupError::Failed(format!("the log lacks root key {epoch}: restore to another point in time"));
@@ -297,7 +299,8 @@ impl<'a> Replay<'a> {
 
     fn read_object(&mut self, sequence: u64, bytes: &[u8]) -> Result<(), ObjectError> {
         let segment = Segment::parse(bytes, self.cluster, sequence)?;
-        let (own_key, header) = (self.own_key(), &segment.header);
+        let own_key = self.own_key();
+        let header = &segment.header;
         if segment.signer == self.later_key().unwrap_or(own_key) {
             self.latest_generation = self.latest_generation.max(header.generation);
         } else if segment.signer != own_key && !self.state.is_previous_cluster_key(segment.signer) {
@@ -350,7 +353,8 @@ impl<'a> Replay<'a> {
             return Err(ObjectError::rejected("it continues a later backup: restore that one"));
         }
         let segment::Contents { root, entries } = segment.decrypt(self.options.identities)?;
-        let (mut state, mut leaves) = (self.state.clone(), Vec::new());
+        let mut state = self.state.clone();
+        let mut leaves = Vec::new();
         let new = entries.get(entries.partition_point(|entry| entry.index <= state.index())..).unwrap_or_default();
         let is_late = |entry: &Entry| self.options.until.is_some_and(|until| entry.proposal.at > until);
         let (applied, late) = new.split_at(new.iter().position(is_late).unwrap_or(new.len()));
@@ -361,7 +365,9 @@ impl<'a> Replay<'a> {
         if late.is_empty() && state.protection().cut.is_none_or(|cut| cut.id != range.cut_id) {
             return Err(ObjectError::rejected("its entries do not end at its cut"));
         }
-        (self.state, self.end_index, self.has_log) = (state, range.end_index, true);
+        self.state = state;
+        self.end_index = range.end_index;
+        self.has_log = true;
         self.leaves.extend(leaves);
         self.report.entries += applied.len() as u64;
         if self.roots.iter().all(|known| known.id != root.id) {
@@ -392,7 +398,8 @@ impl<'a> Replay<'a> {
 
     fn record_missing(&mut self, Entry { index, proposal }: &Entry) {
         proposal.steps().for_each(|proposal| self.record_missing(&Entry { index: *index, proposal }));
-        let (command, report) = (&proposal.command, &mut self.report);
+        let command = &proposal.command;
+        let report = &mut self.report;
         report.is_exposed |= command.reports_compromise();
         let adds_key_material = command.adds_key_material();
         if proposal.durability() != state::Durability::Required {

@@ -141,7 +141,8 @@ mod tests {
                 Ok(())
             }
         }
-        let (secret, mut out) = (vec![7; CHUNK_BYTES_MAX + 1], Recorder(Vec::new(), Vec::new()));
+        let secret = vec![7; CHUNK_BYTES_MAX + 1];
+        let mut out = Recorder(Vec::new(), Vec::new());
         write_section(&mut out, &secret).expect("writes");
         assert!(out.0 == encode_section(&secret));
         assert!(secret.chunks(CHUNK_BYTES_MAX).all(|chunk| out.1.contains(&chunk.as_ptr())));

@@ -28,15 +28,19 @@ pub fn append_segments(
     let incomplete = || BackupError::Damaged("the backup log is incomplete".to_owned());
     let options = ReplayOptions { identities, pinned: &[], until: None };
     let (_, replay) = Source::open(Some(dir), None)?.load(options, &mut |_| {})?;
-    let (keyring, cluster, mut state) = (replay.keyring()?, replay.cluster(), replay.state);
-    let (signer, root) = (cluster_signer(&state, &keyring)?, keyring.root(state.root_epoch())?);
+    let keyring = replay.keyring()?;
+    let cluster = replay.cluster();
+    let mut state = replay.state;
+    let signer = cluster_signer(&state, &keyring)?;
+    let root = keyring.root(state.root_epoch())?;
     let recipients: Vec<_> = identities.iter().map(Identity::recipient).collect();
     let leader = Principal::Node(state.nodes().next().ok_or_else(incomplete)?.0);
     let log = LogStore::open(&Destination::at(dir)?, cluster);
     let (newest, mut bytes) = log.read_newest(0)?.ok_or_else(incomplete)?;
     for sequence in newest + 1..=newest + count {
         let last = Segment::parse(&bytes, cluster, sequence - 1).map_err(|_| incomplete())?;
-        let (range, cut_id) = (last.header.entries.ok_or_else(incomplete)?, crypto::entropy::array());
+        let range = last.header.entries.ok_or_else(incomplete)?;
+        let cut_id = crypto::entropy::array();
         let advance =
             ProtectionCommand::Advance { stored: last.stored_for(range.cut_id), protected: Revision(range.end_index) };
         let [advance, cut] = [advance, ProtectionCommand::Cut { sequence, id: cut_id }]

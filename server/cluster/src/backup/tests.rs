@@ -87,7 +87,8 @@ impl TestCluster {
             settings,
             kek_wrapped,
         }));
-        let (name, id) = (KeyName::parse("invoices").expect("parses"), KeyId([5; 16]));
+        let name = KeyName::parse("invoices").expect("parses");
+        let id = KeyId([5; 16]);
         cluster.apply_as_admin(Command::Key(KeyCommand::Create {
             namespace: default.clone(),
             name: name.clone(),
@@ -112,7 +113,8 @@ impl TestCluster {
         (number, algorithm): (u8, kms::Algorithm),
         change: impl FnOnce(&mut kms::WrappedMaterial),
     ) -> Self {
-        let (namespace, id) = (NamespaceName::default_namespace(), KeyId([number; 16]));
+        let namespace = NamespaceName::default_namespace();
+        let id = KeyId([number; 16]);
         let bytes = &self.state.namespace(&namespace).expect("namespace exists").kek_wrapped;
         let wrap_context = MaterialWrapContext { namespace: &namespace, key_id: id, version: 1, algorithm };
         let mut material = self
@@ -332,8 +334,10 @@ fn rejects_probe_from_other_namespace_or_index() {
     let mut cluster = TestCluster::new();
     let before = cluster.probes();
     let swapped = cluster.backup(|parts| {
-        let (first, second) = (parts.probes[0].namespace.clone(), parts.probes[1].namespace.clone());
-        (parts.probes[0].namespace, parts.probes[1].namespace) = (second, first);
+        let first = parts.probes[0].namespace.clone();
+        let second = parts.probes[1].namespace.clone();
+        parts.probes[0].namespace = second;
+        parts.probes[1].namespace = first;
     });
     assert!(cluster.verify(&swapped).is_err());
     let pay = NamespaceName::parse("pay").expect("parses");
@@ -344,7 +348,8 @@ fn rejects_probe_from_other_namespace_or_index() {
 
 #[test]
 fn rejects_other_cluster_and_wrong_backup_key() {
-    let (cluster, other) = (TestCluster::new(), TestCluster::new());
+    let cluster = TestCluster::new();
+    let other = TestCluster::new();
     let bytes = other.backup(|_| {});
     assert!(matches!(cluster.verify(&bytes), Err(BackupError::OtherCluster { .. })));
     // A forger encrypts to our recipient and signs with its own key, while the manifest names our cluster key.
@@ -389,7 +394,8 @@ fn names(dir: &Path) -> Vec<String> {
 
 #[test]
 fn list_follows_the_log_and_not_the_clock() {
-    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let cluster = TestCluster::new();
+    let dir = tempfile::tempdir().expect("temp dir");
     let manifest = Manifest { created_time_ms: 2 * START.0, ..cluster.manifest() };
     let bytes = cluster.backup(|parts| parts.manifest = manifest.clone());
     let from_the_future = store::save(dir.path(), &manifest, |out| out.write_all(&bytes)).expect("backup is saved");
@@ -400,8 +406,9 @@ fn list_follows_the_log_and_not_the_clock() {
 
 #[test]
 fn prune_keeps_the_latest_backups_of_the_cluster_and_their_log() {
-    let (cluster, dir, data_dir) =
-        (TestCluster::new(), tempfile::tempdir().expect("temp dir"), tempfile::tempdir().expect("temp dir"));
+    let cluster = TestCluster::new();
+    let dir = tempfile::tempdir().expect("temp dir");
+    let data_dir = tempfile::tempdir().expect("temp dir");
     let bucket = kernel::common::bucket::Bucket::in_memory();
     bucket.create("a.chybackup", b"no backup".to_vec()).expect("creates");
     std::fs::write(dir.path().join("a.chybackup"), "no backup").expect("writes");
@@ -437,7 +444,8 @@ fn prune_keeps_the_latest_backups_of_the_cluster_and_their_log() {
 
 #[test]
 fn backups_with_the_same_time_are_both_kept() {
-    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let cluster = TestCluster::new();
+    let dir = tempfile::tempdir().expect("temp dir");
     let saved = [9, 10].map(|index| {
         let manifest = Manifest { index, ..cluster.manifest() };
         let bytes = cluster.backup(|parts| parts.manifest = manifest.clone());
@@ -448,7 +456,8 @@ fn backups_with_the_same_time_are_both_kept() {
 
 #[test]
 fn damaged_backup_does_not_displace_intact_one() {
-    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let cluster = TestCluster::new();
+    let dir = tempfile::tempdir().expect("temp dir");
     let all: Vec<_> = (0..4).map(|day| save_backup(&cluster, dir.path(), day)).collect();
     let damaged = dir.path().join(&all[2]);
     let mut bytes = std::fs::read(&damaged).expect("reads");
@@ -462,7 +471,8 @@ fn damaged_backup_does_not_displace_intact_one() {
 
 #[test]
 fn later_or_unreadable_backup_displaces_nothing() {
-    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let cluster = TestCluster::new();
+    let dir = tempfile::tempdir().expect("temp dir");
     let all: Vec<_> = (0..4).map(|day| save_backup(&cluster, dir.path(), day)).collect();
     let current = store::describe(dir.path(), all[1].clone()).manifest.expect("is readable");
     let destination = Destination::Directory(dir.path().into());
@@ -478,7 +488,8 @@ fn later_or_unreadable_backup_displaces_nothing() {
 
 #[test]
 fn failed_write_keeps_existing_backups() {
-    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let cluster = TestCluster::new();
+    let dir = tempfile::tempdir().expect("temp dir");
     let before = save_backup(&cluster, dir.path(), 0);
     let bytes = cluster.backup(|parts| parts.manifest.created_time_ms += 86_400_000);
     let mut manifest = cluster.manifest();
@@ -513,8 +524,10 @@ fn segment_header(signer: &P256Signer) -> Header {
 
 #[test]
 fn segment_round_trips_ordered_entries_for_its_recipients() {
-    let (signer, identities) = (P256Signer::generate(), [Identity::generate()]);
-    let (header, root) = (segment_header(&signer), Root::from_locked(3, LockedSecret::new(&ROOT).expect("locks")));
+    let signer = P256Signer::generate();
+    let identities = [Identity::generate()];
+    let header = segment_header(&signer);
+    let root = Root::from_locked(3, LockedSecret::new(&ROOT).expect("locks"));
     let proposal =
         Proposal::new(Principal::Node(NodeId(1)), START, ProtectionCommand::Cut { sequence: 7, id: [7; 16] }.into());
     let payload = state::codec::encode_proposal(&proposal);
@@ -587,8 +600,11 @@ fn restore_options(cluster: &TestCluster, dir: &Path) -> RestoreOptions {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_starts_the_cluster_log_after_its_pruned_records() {
-    let (mut cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
-    let (node, log, mut start) = (Principal::Node(NodeId(1)), LogName::Cluster, Frontier::new());
+    let mut cluster = TestCluster::new();
+    let dir = tempfile::tempdir().expect("temp dir");
+    let node = Principal::Node(NodeId(1));
+    let log = LogName::Cluster;
+    let mut start = Frontier::new();
     for leaf in cluster.leaves.drain(..3) {
         start.push(&leaf);
     }
@@ -613,7 +629,8 @@ async fn restore_starts_the_cluster_log_after_its_pruned_records() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_restore_commits_nothing_and_retry_succeeds() {
-    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let cluster = TestCluster::new();
+    let dir = tempfile::tempdir().expect("temp dir");
     let options = restore_options(&cluster, dir.path());
     let data = options.config.data_dir.clone();
     let task = tokio::task::spawn_blocking(move || {
@@ -644,7 +661,8 @@ async fn interrupted_restore_commits_nothing_and_retry_succeeds() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_restore_cleans_up() {
-    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let cluster = TestCluster::new();
+    let dir = tempfile::tempdir().expect("temp dir");
     let options = restore_options(&cluster, dir.path());
     let task = tokio::task::spawn_blocking(move || {
         let full = restore::restore(&options, &mut |step| match step {
@@ -666,7 +684,8 @@ async fn failed_restore_cleans_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_rejects_invalid_settings_before_reading() {
-    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let cluster = TestCluster::new();
+    let dir = tempfile::tempdir().expect("temp dir");
     let mut options = restore_options(&cluster, dir.path());
     let mut assert_rejected = |change: fn(&mut RestoreOptions)| {
         change(&mut options);
@@ -677,14 +696,21 @@ async fn restore_rejects_invalid_settings_before_reading() {
     assert_rejected(|options| options.config.seal = Some(SealKind::Shamir));
     assert_rejected(|options| options.config.seal = Some(SealKind::Passphrase));
     assert_rejected(|options| options.passphrase = Some(crypto::SecretBytes::from_vec(b"short".to_vec())));
-    assert_rejected(|options| (options.config.seal, options.shares) = (Some(SealKind::File), Some((5, 3))));
-    assert_rejected(|options| (options.config.peer.advertise, options.shares) = (None, None));
+    assert_rejected(|options| {
+        options.config.seal = Some(SealKind::File);
+        options.shares = Some((5, 3));
+    });
+    assert_rejected(|options| {
+        options.config.peer.advertise = None;
+        options.shares = None;
+    });
 }
 
 #[test]
 fn damaged_last_segment_also_quarantines_a_repeated_restore() {
     let mut cluster = TestCluster::new();
-    let (node, cut_id) = (Principal::Node(NodeId(1)), [7; 16]);
+    let node = Principal::Node(NodeId(1));
+    let cut_id = [7; 16];
     cluster.apply(node.clone(), ProtectionCommand::Cut { sequence: 1, id: cut_id }.into());
     let stored = Some(state::StoredSegment { cut_id, sha256: crypto::hash::sha256(b"intact"), keys_sha256: [0; 32] });
     let protected = types::Revision(cluster.state.index());

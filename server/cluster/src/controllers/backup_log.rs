@@ -145,7 +145,8 @@ impl BackupLog {
         let fresh_state = async || timeout(QUORUM_TIMEOUT, unsealed.fresh_state()).await.ok().and_then(Result::ok);
         // A new leader may not have applied all that its predecessor committed.
         let before = if is_leader { fresh_state().await } else { None };
-        let (is_fresh, before) = (before.is_some(), before.unwrap_or_else(|| unsealed.state()));
+        let is_fresh = before.is_some();
+        let before = before.unwrap_or_else(|| unsealed.state());
         let head = before.protection().head.map_or(0, |head| head.sequence);
         let objects = self.with_store(move |log| log.read_end(head)).await?;
         let end = match LogEnd::find(&before, &objects) {
@@ -200,7 +201,8 @@ impl BackupLog {
     /// Fails if the destination has no backup of the cluster. An unmounted share looks like that, and a new log in its
     /// mount point would protect nothing and hide a rollback.
     async fn check_is_not_empty(&self) -> Result<(), StepError> {
-        let (config, cluster) = (self.node.config.backup.clone(), self.unsealed.cluster);
+        let config = self.node.config.backup.clone();
+        let cluster = self.unsealed.cluster;
         if self.with_store(move |_| Destination::require(&config)?.has_backup_of(cluster)).await? {
             return Ok(());
         }
@@ -210,7 +212,8 @@ impl BackupLog {
     }
 
     fn is_segment_due(&self, state: &State) -> bool {
-        let ((written, audit_size), protection) = (self.last_segment, state.protection());
+        let (written, audit_size) = self.last_segment;
+        let protection = state.protection();
         let delay = if state.cluster_audit_head().size > audit_size { AUDITED_DELAY } else { IDLE_DELAY };
         is_awaited(&protection)
             || protection.cut.is_some()
@@ -253,8 +256,10 @@ impl BackupLog {
 
     /// Writes the segment that ends at `cut`, after a full backup if no earlier one can be continued.
     async fn store_segment(&mut self, state: &State, cut: Cut, restarts: bool) -> Result<StoredSegment, StepError> {
-        let (keyring, recipients) = (&self.unsealed.keyring, &self.node.config.backup.recipients);
-        let (signer, head) = (cluster_signer(state, keyring)?, state.protection().head);
+        let keyring = &self.unsealed.keyring;
+        let recipients = &self.node.config.backup.recipients;
+        let signer = cluster_signer(state, keyring)?;
+        let head = state.protection().head;
         let keys_sha256 = segment::keys_sha256(&signer.spki_der(), recipients);
         let (tail_start, mut entries) = self.unsealed.log_tail.read(cut.index);
         let head_index = head.map_or(0, |head| head.index);
@@ -290,7 +295,8 @@ impl BackupLog {
         let encode = move || segment::sign(&header, &segment::encrypt(&recipients, &root, &entries)?, &signer);
         let bytes = tokio::task::spawn_blocking(encode).await.map_err(std::io::Error::other).and_then(|bytes| bytes);
         let bytes = bytes.map_err(|error| StepError::Destination(format!("cannot encode a segment: {error}")))?;
-        let (sha256, size) = (crypto::hash::sha256(&bytes), bytes.len() as u64);
+        let sha256 = crypto::hash::sha256(&bytes);
+        let size = bytes.len() as u64;
         let previous = head.filter(|_| !needs_backup);
         let create = move |log: &LogStore| {
             if let Some(previous) = previous {
@@ -315,7 +321,8 @@ impl BackupLog {
     /// each attempt would displace the older backups.
     async fn has_backup_for(&self, cut: Cut) -> Result<bool, StepError> {
         let Some((_, index)) = self.last_backup.filter(|(last, _)| *last == cut) else { return Ok(false) };
-        let (config, cluster) = (self.node.config.backup.clone(), self.unsealed.cluster);
+        let config = self.node.config.backup.clone();
+        let cluster = self.unsealed.cluster;
         let backups =
             self.with_store(move |_| Ok(Destination::require(&config)?.scheduled_backups(cluster)?.readable)).await?;
         Ok(backups.iter().any(|(_, manifest)| manifest.index == index))
@@ -327,8 +334,9 @@ impl BackupLog {
         &self,
         request: impl FnOnce(&LogStore) -> Result<T, BackupError> + Send + 'static,
     ) -> Result<T, StepError> {
-        let (store, config, cluster) =
-            (Arc::clone(&self.store), self.node.config.backup.clone(), self.unsealed.cluster);
+        let store = Arc::clone(&self.store);
+        let config = self.node.config.backup.clone();
+        let cluster = self.unsealed.cluster;
         let mut task = tokio::task::spawn_blocking(move || match store.get() {
             Some(log) => request(log),
             None => {

@@ -61,7 +61,8 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
 /// Creates one backup, reports the outcome in the metrics, the log and the audit log, and returns the backup's index.
 pub(super) async fn back_up(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Result<u64, Refusal> {
     let _turn = unsealed.local::<Backups>().turn.lock().await;
-    let (result, metrics) = (create_backup(node, unsealed).await, node.local::<BackupMetrics>());
+    let result = create_backup(node, unsealed).await;
+    let metrics = node.local::<BackupMetrics>();
     record_result(node, result.is_ok());
     let mut event = Event::allowed(unsealed.now(), Principal::Node(unsealed.node), Action::CreateBackup);
     event.resource = Text::sanitize(&format!("nodes/{}", unsealed.node.0));
@@ -105,7 +106,8 @@ async fn reconcile(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Duration {
     // Wait for a backup that is being written.
     drop(unsealed.local::<Backups>().turn.lock().await);
     let was_log_current = is_log_current();
-    let (config, cluster) = (node.config.backup.clone(), unsealed.cluster);
+    let config = node.config.backup.clone();
+    let cluster = unsealed.cluster;
     let head = unsealed.state().protection().head.map_or(0, |head| head.sequence);
     let lookup = tokio::task::spawn_blocking(move || {
         let destination = Destination::require(&config)?;
@@ -116,7 +118,9 @@ async fn reconcile(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Duration {
     let Ok(Ok((backups, segments, destination))) = lookup.await else { return Duration::ZERO };
     let has_segment = |sequence: u64| segments.binary_search(&sequence).is_ok();
     // A backup that is ahead of the state is forged, or this node is behind.
-    let (state, count, keep) = (unsealed.state(), backups.len(), node.config.backup.keep);
+    let state = unsealed.state();
+    let count = backups.len();
+    let keep = node.config.backup.keep;
     let position = (state.generation().get(), state.index());
     drop(state);
     let mut manifests = backups.iter().map(|(_, manifest)| manifest).filter(|manifest| manifest.position() <= position);
@@ -164,7 +168,8 @@ async fn create_backup(
 ) -> Result<(String, Manifest, WrittenBackup), Refusal> {
     let internal = |error: &dyn std::fmt::Display| Refusal::new(Reason::Internal, error.to_string());
     let backup = PreparedBackup::prepare(node, unsealed).await?;
-    let (config, data_dir) = (node.config.backup.clone(), node.config.data_dir.clone());
+    let config = node.config.backup.clone();
+    let data_dir = node.config.data_dir.clone();
     let task = tokio::task::spawn_blocking(move || {
         let destination = Destination::require(&config).map_err(|error| internal(&error))?;
         let mut written = None;

@@ -41,14 +41,16 @@ pub(super) async fn run(unsealed: Arc<UnsealedNode>) {
 async fn advance(unsealed: &UnsealedNode) -> Result<bool, Refusal> {
     let state = unsealed.state();
     let Some(row) = state.compromise_recovery() else { return Ok(false) };
-    let (recovery, is_rotating) = (row.revision, state.staged_root().is_some());
+    let recovery = row.revision;
+    let is_rotating = state.staged_root().is_some();
     let command = match row.step {
         CompromiseStep::LeavingRaft if has_removed_member(unsealed, &state) => return Ok(false),
         CompromiseStep::RotatingRootKey | CompromiseStep::ReplacingKeys if is_rotating => return Ok(false),
         CompromiseStep::LeavingRaft | CompromiseStep::RotatingRootKey => CompromiseCommand::RotateRootKey { recovery },
         CompromiseStep::ReplacingKeys => {
             state.check_key_set_capacity()?;
-            let (keyring, state) = (Arc::clone(&unsealed.keyring), state.clone());
+            let keyring = Arc::clone(&unsealed.keyring);
+            let state = state.clone();
             let generate = move || key_sets::generate_replacement(&keyring, &state, recovery);
             CompromiseCommand::ReplaceKeys(Box::new(unsealed.keyring.run_blocking(None, generate).await?))
         }
@@ -83,7 +85,8 @@ async fn renew_issuer(
     name: CertificateIssuerName,
     issuer: CertificateIssuer,
 ) -> Result<CompromiseCommand, Refusal> {
-    let (keyring, now) = (Arc::clone(&unsealed.keyring), unsealed.signing_time()?);
+    let keyring = Arc::clone(&unsealed.keyring);
+    let now = unsealed.signing_time()?;
     let build = move || {
         let key_type = issuer.versions.last_key_value().map(|(_, version)| version.key.key_type).unwrap_or_default();
         let key = IssuerKey::generate(key_type).map_err(internal)?;

@@ -30,7 +30,8 @@ use crate::peer_discovery::PeerDiscovery;
 
 /// Spawns the tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
 pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>, resources: RaftResources) {
-    let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
+    let node = || Arc::clone(node);
+    let unsealed = || Arc::clone(tasks);
     let RaftResources { storage_cipher, discovered_peers, members, seals } = resources;
     let pinner = PeerPinner {
         node: node(),
@@ -58,7 +59,9 @@ pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>, resources: Raft
 /// Polls `task` on a thread of its own until it ends or the returned future is dropped. On an overloaded node, a task
 /// of the runtime waits for seconds each time that it is woken, which is too slow to renew a lease.
 async fn on_own_thread(task: impl Future<Output = ()> + Send + 'static) {
-    let (runtime, dropped, task) = (tokio::runtime::Handle::current(), CancellationToken::new(), Box::pin(task));
+    let runtime = tokio::runtime::Handle::current();
+    let dropped = CancellationToken::new();
+    let task = Box::pin(task);
     let _guard = dropped.clone().drop_guard();
     let until_dropped = async move {
         tokio::select! {

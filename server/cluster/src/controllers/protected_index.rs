@@ -54,7 +54,8 @@ pub(super) fn protectable(
 ) -> Revision {
     // One status has the commit index and the followers' progress of the same term.
     let status = unsealed.raft.status();
-    let (committed, last) = (status.committed.unwrap_or(0), status.last_log.unwrap_or(0));
+    let committed = status.committed.unwrap_or(0);
+    let last = status.last_log.unwrap_or(0);
     let followers = status.lag.iter().filter_map(|(node, lag)| Some((*node, last.saturating_sub((*lag)?))));
     state.protectable_index(&Copies {
         voters: status.members.voters.iter().copied().filter(|_| !status.members.is_joint).collect(),
@@ -70,7 +71,9 @@ pub(super) fn protectable(
 }
 
 async fn while_leading(node: &Node, unsealed: &UnsealedNode) {
-    let (mut waiting, mut site_lag, mut views) = (Lag::new(), Lag::new(), unsealed.raft.watch_state());
+    let mut waiting = Lag::new();
+    let mut site_lag = Lag::new();
+    let mut views = unsealed.raft.watch_state();
     while unsealed.is_leader() {
         let state = unsealed.state();
         let protection = state.protection();

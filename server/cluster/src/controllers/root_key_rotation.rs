@@ -243,7 +243,8 @@ impl RootKeyRotator {
             return self.unsealed.propose_as_leader(command).await.map(drop);
         }
         let Some(id) = staged.id.filter(|_| state.nodes_missing_staged_root().next().is_none()) else { return Ok(()) };
-        let (unsealed, state) = (Arc::clone(&self.unsealed), state.clone());
+        let unsealed = Arc::clone(&self.unsealed);
+        let state = state.clone();
         let epoch = staged.epoch;
         // Rewrapping takes two key derivations per namespace, and there may be thousands of namespaces.
         let command = tokio::task::spawn_blocking(move || build_activation(&unsealed, &state, epoch, id));

@@ -49,7 +49,8 @@ pub async fn retire(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Result<u6
     if let Err(refusal) = node.app.flush_activity(unsealed).await {
         tracing::warn!(%refusal, "failed to report this node's final key activity; no key version can be considered idle until a week after the node's removal");
     }
-    let (node, unsealed) = (Arc::clone(node), Arc::clone(unsealed));
+    let node = Arc::clone(node);
+    let unsealed = Arc::clone(unsealed);
     Arc::clone(&unsealed).spawn_finite("removal timeout", async move {
         tokio::select! {
             () = unsealed.stop.cancelled() => {}

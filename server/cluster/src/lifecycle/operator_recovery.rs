@@ -168,7 +168,8 @@ async fn verify_seal_secret(
 ) -> Result<SealProof, Refusal> {
     let active = unsealed.keyring.root(root_epoch)?;
     let record = SealStore::of(unsealed)?.read(SealRecord::clone).await;
-    let (task_node, cluster) = (Arc::clone(node), unsealed.cluster);
+    let task_node = Arc::clone(node);
+    let cluster = unsealed.cluster;
     // Argon2id and HSM calls are slow, so keep them off the async worker threads.
     let task =
         tokio::task::spawn_blocking(move || decrypt_seal(&record, SealContext::new(&task_node, cluster), &secret));

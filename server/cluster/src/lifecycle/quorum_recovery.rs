@@ -201,7 +201,8 @@ fn catch_up<'a>(
     replay_options: ReplayOptions<'a>,
     options: &RecoverOptions,
 ) -> Result<CaughtUp<'a>, BackupError> {
-    let (config, latest) = (&options.config, options.latest_generation);
+    let config = &options.config;
+    let latest = options.latest_generation;
     let log = restore::configured_log(config, own.cluster())?;
     let log = match (own.claim_generation(log.as_ref(), latest), log) {
         (Err(BackupError::NodeBehind), Some(log)) if !options.identities.is_empty() => log,

@@ -175,7 +175,8 @@ pub(crate) fn restore_into(
     });
     progress_result?;
     let (backup, mut replay) = loaded?;
-    let (cluster, inspected) = (replay.cluster(), &backup.verified.inspected);
+    let cluster = replay.cluster();
+    let inspected = &backup.verified.inspected;
     let log = configured_log(config, cluster)?;
     if let Some(log) = &log {
         if !options.force {
@@ -206,7 +207,9 @@ pub(crate) fn restore_into(
     let mut shares = write_seal(options, kind, &dir, &passphrase, cluster, &sealed_root)?;
 
     let generation = replay.claim_generation(log.as_ref(), options.latest_generation)?;
-    let (report, keyring, signer) = (replay.report(), replay.keyring()?, P256Signer::generate());
+    let report = replay.report();
+    let keyring = replay.keyring()?;
+    let signer = P256Signer::generate();
     let root = keyring.root(replay.state.root_epoch())?;
     // The claim applies the old cluster's last entries, which may rotate the root key.
     if replay.state.root_epoch() != sealed_epoch {
@@ -343,7 +346,8 @@ fn write_audit(
     dir: &DataDir,
     new_generation: &NewGeneration,
 ) -> Result<(), BackupError> {
-    let (store, state) = (open_audit_store(dir, new_generation.node, &options.config)?, &new_generation.state);
+    let store = open_audit_store(dir, new_generation.node, &options.config)?;
+    let state = &new_generation.state;
     for head in state.audit_heads().into_iter().filter(|head| head.log != LogName::Cluster) {
         AuditLogWriter::start(&store, state, head.log).map_err(failed)?;
     }
@@ -382,7 +386,8 @@ pub(super) fn copy_backup_records(
     identities: &[Identity],
     writer: &mut AuditLogWriter<'_>,
 ) -> Result<(), BackupError> {
-    let (mut batch, mut pruned) = (Vec::new(), writer.end.size().saturating_sub(backup.first_leaf));
+    let mut batch = Vec::new();
+    let mut pruned = writer.end.size().saturating_sub(backup.first_leaf);
     backup.verified.inspected.read_audit_leaves(identities, &mut |leaf| {
         match pruned.checked_sub(1) {
             Some(remaining) => pruned = remaining,

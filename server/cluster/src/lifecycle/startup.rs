@@ -90,7 +90,8 @@ pub(crate) async fn start_raft(
     membership: Membership,
     roots: Vec<Root>,
 ) -> Result<StartedRaft, StartupError> {
-    let (cluster, id) = (membership.cluster(), membership.node());
+    let cluster = membership.cluster();
+    let id = membership.node();
     let record = crate::seal::read(&node.data_dir)?.ok_or(SealError::UnsealFailed)?;
     let active = record.active_epoch();
     let active_root = roots.iter().find(|root| root.epoch == active).ok_or(SealError::UnsealFailed)?;
@@ -131,7 +132,8 @@ impl StartedRaft {
         audit: audit_store::PartialAuditStore,
     ) -> Result<Arc<UnsealedNode>, StartupError> {
         let Self { raft, keyring, storage_cipher, discovered_peers, record, membership, channels } = self;
-        let (cluster, id) = (membership.cluster(), membership.node());
+        let cluster = membership.cluster();
+        let id = membership.node();
         check_active_root_key(&raft, &keyring)?;
         let locals = Locals::default();
         let audit = finish_audit(audit, &raft, id, node.app.audit_observer(&locals)).await?;
@@ -210,7 +212,8 @@ fn open_ca_keys(
 /// This creates the audit directory, which marks a node as having served a cluster. `init` must therefore call it only
 /// after writing `node.json`.
 pub(crate) async fn begin_audit(node: &Arc<Node>, id: NodeId) -> Result<audit_store::PartialAuditStore, StartupError> {
-    let (dir, audit) = (node.data_dir.join("audit"), &node.config.audit);
+    let dir = node.data_dir.join("audit");
+    let audit = &node.config.audit;
     let sizes = audit_store::DiskSizes { reserve_bytes: audit.reserve_bytes, budget_bytes: audit.max_bytes };
     Ok(run_blocking(move || audit_store::PartialAuditStore::begin(&dir, id, sizes)).await?)
 }
@@ -245,7 +248,8 @@ fn peering(
 ) -> Result<PeerPortConfig, StartupError> {
     let slot = transport::tls::CertificateSlot::new(&node.identity);
     let server_tls = tls::server_config(slot, PinnedClientVerifier::new(node.pins.clone()))?;
-    let (identity, pins) = (node.identity.clone(), node.pins.clone());
+    let identity = node.identity.clone();
+    let pins = node.pins.clone();
     // Each peer gets a TLS configuration that pins its key. `fallback` accepts no key and should never be needed: if it
     // can be built, so can the per-peer configurations.
     let fallback = Arc::new(tls::client_config(&identity, PinnedServerVerifier::new(PinSet::new([])))?);

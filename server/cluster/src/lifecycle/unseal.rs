@@ -221,7 +221,8 @@ fn check_raft_log_present(node: &Node, membership: &Membership) -> Result<(), St
 /// Writes the unseal audit record. It includes the number of failed attempts, which a sealed node cannot record.
 async fn record_unseal(node: &Node, unsealed: &UnsealedNode, source: UnsealSource) -> Result<(), Refusal> {
     let mut event = Event::allowed(clock::wall(), source.principal, Action::Unseal);
-    (event.source, event.front_end) = (source.origin.source, source.origin.front_end);
+    event.source = source.origin.source;
+    event.front_end = source.origin.front_end;
     event.resource = Text::sanitize(&format!("nodes/{}", unsealed.node.0));
     event.detail =
         Detail::new().count("failed_attempts", node.local::<PhaseControl>().failed_unseals.swap(0, Ordering::Relaxed));

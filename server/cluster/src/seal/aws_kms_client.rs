@@ -48,7 +48,8 @@ pub(super) fn encrypt(
     plaintext: &[u8],
 ) -> Result<(String, String), AwsKmsError> {
     let plaintext = Zeroizing::new(STANDARD.encode(plaintext));
-    let (key_id, plaintext) = (config.key_id.as_str(), Some(plaintext.as_str()));
+    let key_id = config.key_id.as_str();
+    let plaintext = Some(plaintext.as_str());
     let request = Request { key_id, encryption_context: context, plaintext, ciphertext_blob: None };
     let Response { key_id, ciphertext_blob, .. } = call(config, "TrentService.Encrypt", &request)?;
     key_id.zip(ciphertext_blob).ok_or(AwsKmsError::InvalidResponse)

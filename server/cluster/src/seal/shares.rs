@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn shares_are_deduplicated_and_expire() {
-        let (mut shares, start) = (ShareCollector::default(), Instant::now());
+        let mut shares = ShareCollector::default();
+        let start = Instant::now();
         shares.add("q", share(1), start);
         shares.add("q", share(1), start);
         shares.add("other", share(2), start);

@@ -157,7 +157,8 @@ impl SealStore {
     /// Fails for the same reasons as [`SealStore::add`].
     pub(crate) async fn preview_add(&self, spec: SealSpec, keyring: &Keyring) -> Result<SealRecord, SealError> {
         let parameters = self.generate(spec, true).await?;
-        let (mut record, roots) = (self.read(SealRecord::clone).await, keyring.roots());
+        let mut record = self.read(SealRecord::clone).await;
+        let roots = keyring.roots();
         record.add(parameters, roots.iter().map(AsRef::as_ref), None)?;
         Ok(record)
     }
@@ -176,7 +177,9 @@ impl SealStore {
             let seal = if dry_run { FileSeal::ephemeral() } else { FileSeal::generate(&self.dir) };
             return seal.map(SealParameters::File);
         }
-        let (dir, hsm, aws_kms) = (Arc::clone(&self.dir), self.hsm.clone(), self.aws_kms.clone());
+        let dir = Arc::clone(&self.dir);
+        let hsm = self.hsm.clone();
+        let aws_kms = self.aws_kms.clone();
         let cluster = self.read(SealRecord::cluster).await;
         // argon2id is slow and uses much memory, and an HSM or KMS may be slow, so run on a blocking thread.
         let task = tokio::task::spawn_blocking(move || {

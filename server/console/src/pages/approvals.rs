@@ -37,7 +37,8 @@ pub(crate) async fn list(context: Context) -> Response {
 /// Shows what one request would do, and how to approve it.
 pub(crate) async fn show(context: Context) -> Response {
     let id = context.param("id");
-    let (title, name) = (format!("Request {id}"), format!("approvals/{id}"));
+    let title = format!("Request {id}");
+    let name = format!("approvals/{id}");
     let approval = match context.call(GetApprovalRequest { name }).await {
         Ok(approval) => approval,
         Err(failure) => return Page::failed(APPROVALS, &title, &failure).render(&context),
@@ -74,7 +75,8 @@ pub(crate) async fn delete(context: Context) -> Response {
     let id = context.param("id");
     let mut failure = None;
     if context.is_post {
-        let (name, request_id) = (format!("approvals/{id}"), context.request_id());
+        let name = format!("approvals/{id}");
+        let request_id = context.request_id();
         let request = DeleteApprovalRequest { name, request_id, validate_only: false };
         match context.call(request).await {
             Ok(response) if response.signature_withdrawn => {
@@ -116,7 +118,9 @@ async fn change_parts(context: &Context, approval: &Approval) -> Option<Vec<Part
         let link = |other: usize| {
             (other != number && (1..=count).contains(&other)).then(|| context.url_with(&[("page", &other.to_string())]))
         };
-        let (first, previous, next) = (link(1), link(number - 1), link(number + 1));
+        let first = link(1);
+        let previous = link(number - 1);
+        let next = link(number + 1);
         parts.push(Part::Pager(Pager { number: u32::try_from(number).ok()?, first, previous, next }));
     }
     Some(parts)
@@ -183,7 +187,8 @@ fn table(approvals: &[Approval]) -> Part {
 }
 
 fn progress(approval: &Approval) -> Cell {
-    let (given, required) = (approval.signatures.len(), approval.required_approvals as usize);
+    let given = approval.signatures.len();
+    let required = approval.required_approvals as usize;
     let badge = Cell::badge(if given >= required { Tone::Good } else { Tone::Info }, &format!("{given} of {required}"));
     if approval.reset_index > 0 && given < required { badge.note("reset by another change") } else { badge }
 }

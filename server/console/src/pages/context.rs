@@ -56,7 +56,8 @@ impl FromRequest<Console> for Context {
         let (mut parts, body) = request.into_parts();
         let session = Session::from_request_parts(&mut parts, console).await?;
         let path_params = RawPathParams::from_request_parts(&mut parts, console).await.map_err(|_| not_found())?;
-        let (path, is_post) = (parts.uri.path().to_owned(), parts.method == Method::POST);
+        let path = parts.uri.path().to_owned();
+        let is_post = parts.method == Method::POST;
         let is_refresh = parts.headers.contains_key(REFRESH_HEADER);
         let body = to_bytes(body, CONSOLE_FORM_BYTES_MAX).await.map_err(|_| not_found())?;
         let info = parts.extensions.get::<Arc<RequestInfo>>().ok_or_else(not_found)?;
@@ -70,7 +71,8 @@ impl FromRequest<Console> for Context {
         params.extend(path_params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
         // Without the script, a button posts the form only to update its command.
         let is_post = is_post && !params.contains_key("preview");
-        let (access, refused) = (Access::new(&session.who), AtomicBool::new(false));
+        let access = Access::new(&session.who);
+        let refused = AtomicBool::new(false);
         let context = Self { session, access, path, is_post, is_refresh, result, result_cookie, params, refused };
         if context.has_valid_names() { Ok(context) } else { Err(not_found()) }
     }
@@ -179,15 +181,19 @@ impl Context {
     /// Generates a UUIDv7 (RFC 9562 §5.7).
     fn generate_request_id(&self) -> String {
         let random = u128::from_be_bytes(crypto::entropy::array());
-        let (random_a, random_b) = (random & (0xfff << 64), random & ((1 << 62) - 1));
+        let random_a = random & (0xfff << 64);
+        let random_b = random & ((1 << 62) - 1);
         let uuid = (u128::from(self.session.now.0) << 80) | (7 << 76) | random_a | (2 << 62) | random_b;
         RequestId(uuid.to_be_bytes()).to_string()
     }
 
     /// Checks the parameters that pages put into headings, links and commands to copy.
     fn has_valid_names(&self) -> bool {
-        let (namespace, key, id) = (self.param("ns"), self.param("key"), self.param("id"));
-        let (check, exception) = (self.param("check"), self.param("exception"));
+        let namespace = self.param("ns");
+        let key = self.param("key");
+        let id = self.param("id");
+        let check = self.param("check");
+        let exception = self.param("exception");
         (namespace.is_empty() || NamespaceName::parse(namespace).is_ok())
             && (key.is_empty() || KeyName::parse(key).is_ok())
             && (check.is_empty() || CheckName::parse(check).is_ok())

@@ -17,7 +17,8 @@ use super::{compliance, responses};
 
 pub(crate) async fn list(context: Context) -> Response {
     let context = &context;
-    let (severity, subject) = (context.param("severity"), context.param("subject"));
+    let severity = context.param("severity");
+    let subject = context.param("subject");
     let state = if context.param("state").is_empty() { "open" } else { context.param("state") };
     let conditions = [
         (state != "all").then(|| format!("state = {}", quote(state))),

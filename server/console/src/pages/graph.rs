@@ -35,7 +35,8 @@ pub(crate) async fn show(context: Context) -> Response {
 
 /// Returns the content of the diagram's section and of the table's.
 fn parts(mut graph: ServiceGraph, search: &str) -> (Vec<Part>, Vec<Part>) {
-    let (loaded, total) = (graph.edges.len() as u64, graph.total_edge_count);
+    let loaded = graph.edges.len() as u64;
+    let total = graph.total_edge_count;
     graph.edges.retain(|edge| edge.caller.contains(search) || edge.target.contains(search));
     let mut table = Vec::new();
     if loaded < total {

@@ -50,7 +50,8 @@ pub(super) fn all() -> impl Iterator<Item = &'static Kind> {
 impl Kind {
     /// Returns the area whose main page lists the kind.
     pub(super) fn area(&'static self) -> Area {
-        let (label, path) = (self.plural, self.path.as_str());
+        let label = self.plural;
+        let path = self.path.as_str();
         self.own_list.unwrap_or(Area { label, path, action: self.read, extent: self.extent, ..RESOURCES })
     }
 
@@ -81,8 +82,13 @@ impl Kind {
 
 fn kind(noun: &'static str, plural: &'static str, read: Action, about: &'static str) -> Kind {
     let path = format!("{}/{}", RESOURCES.path, plural.to_lowercase().replace(' ', "-"));
-    let (get, own_list, verbs, extent) = (None, None, Vec::new(), Extent::Cluster);
-    let (ids, columns, command) = (&["name"], "", "");
+    let get = None;
+    let own_list = None;
+    let verbs = Vec::new();
+    let extent = Extent::Cluster;
+    let ids = &["name"];
+    let columns = "";
+    let command = "";
     Kind { noun, plural, about, path, read, get, ids, columns, command, verbs, own_list, extent }
 }
 

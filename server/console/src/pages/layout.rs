@@ -29,7 +29,8 @@ impl Page {
 
     /// Creates a page below the main page of an area.
     pub(crate) fn detail(area: Area, title: &str, description: &str) -> Self {
-        let (title, description) = (title.to_owned(), description.to_owned());
+        let title = title.to_owned();
+        let description = description.to_owned();
         Self { area, title, description, actions: Vec::new(), sections: Vec::new(), status: StatusCode::OK }
     }
 

@@ -49,7 +49,8 @@ fn details(status: &SecurityStatus) -> Vec<Part> {
     let incidents = status.incidents.as_ref();
     let coverage = status.coverage.as_ref().filter(|coverage| coverage.observed_count > 0);
     let covered = coverage.map(|coverage| {
-        let (covered, observed) = (coverage.covered_count, coverage.observed_count);
+        let covered = coverage.covered_count;
+        let observed = coverage.observed_count;
         (percent(covered, observed), format!("{} of {} services", grouped(covered), grouped(observed)))
     });
     let count = |count: Option<u64>, period: &str| count.map(|count| (grouped(count), period.to_owned()));

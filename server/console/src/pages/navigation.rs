@@ -240,7 +240,8 @@ impl Area {
 
     /// Returns the namespace switcher. `whole_cluster` labels the choice of no namespace, if the area has it.
     pub(crate) async fn switcher(self, context: &Context, whole_cluster: &str) -> Field {
-        let (current, is_cluster_wide) = (self.namespace(context), context.access.allows(self.action, ""));
+        let current = self.namespace(context);
+        let is_cluster_wide = context.access.allows(self.action, "");
         let names =
             if is_cluster_wide { all_namespaces(context).await } else { Some(context.access.namespaces(self.action)) };
         let Some(names) = names.filter(|names| !names.is_empty()) else {

@@ -98,7 +98,8 @@ fn pager(context: &Context, next: &str) -> Pager {
     let number = if current.is_empty() { 1 } else { context.param("number").parse::<u32>().unwrap_or(2).max(2) };
     let trail: Vec<&str> = context.param("trail").split_whitespace().collect();
     let link = |token: &str, number: u32, trail: &[&str]| {
-        let (number, trail) = (number.to_string(), trail.join(" "));
+        let number = number.to_string();
+        let trail = trail.join(" ");
         context.url_with(&[("page", token), ("number", number.as_str()), ("trail", trail.as_str())])
     };
     let first = (number > 1).then(|| context.url_with(&[("page", ""), ("number", ""), ("trail", "")]));

@@ -96,7 +96,8 @@ fn evaluation_request(context: &Context) -> Result<EvaluatePoliciesRequest, Stri
     };
     for line in context.param("assume").lines().filter(|line| !line.trim().is_empty()) {
         let (name, value) = line.split_once('=').ok_or_else(|| format!("`{line}` is not of the form name=value"))?;
-        let (name, value) = (name.trim().to_owned(), value.trim().to_owned());
+        let name = name.trim().to_owned();
+        let value = value.trim().to_owned();
         if name == "now" {
             request.time = Some(value.parse().map_err(|_| "`now` must be a time such as 2027-01-04T09:00:00Z")?);
         } else {

@@ -14,7 +14,8 @@ use super::paging::{Listing, PAGE_SIZE};
 use super::view::{Cell, Form, Link, Part, Section, Tone, duration, short_name};
 
 pub(crate) async fn list(context: Context) -> Response {
-    let (namespace, page_token) = (RESPONSES.namespace(&context), context.param("page").to_owned());
+    let namespace = RESPONSES.namespace(&context);
+    let page_token = context.param("page").to_owned();
     let request =
         ListResponsesRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter: String::new() };
     let (switcher, settings, list) = futures::join!(
@@ -137,7 +138,8 @@ async fn settings_section(context: &Context) -> Option<Section> {
 
 fn table(responses: &[wire::Response], may_undo: bool) -> Part {
     let rows = responses.iter().map(|response| {
-        let (id, is_active) = (short_name(&response.finding), response.state == "active");
+        let id = short_name(&response.finding);
+        let is_active = response.state == "active";
         let rule = format!("{}{}", short_name(&response.rule), if response.drill { " (drill)" } else { "" });
         let agents = response.agents.join(", ");
         [

@@ -22,7 +22,8 @@ const ACTIONS_SHOWN: usize = 3;
 
 /// The page for the key or the principal in the query.
 pub(crate) async fn show(context: Context) -> Response {
-    let (key, principal) = (context.param("resource"), context.param("principal"));
+    let key = context.param("resource");
+    let principal = context.param("principal");
     let mut page = Page::detail(POLICIES, "Review access", "Through all roles, groups and policies, in every API.");
     if key.is_empty() {
         let field = Field::search("principal", "Operator, user or SPIFFE ID", principal).required();

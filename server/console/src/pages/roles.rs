@@ -18,7 +18,8 @@ pub(crate) const GRANT_PATH: &str = "/console/roles/grant";
 
 pub(crate) async fn list(context: Context) -> Response {
     let context = &context;
-    let (namespace, search) = (ROLES.namespace(context), context.param("q"));
+    let namespace = ROLES.namespace(context);
+    let search = context.param("q");
     let fetch = Listing::fetch(context, |page_token| {
         let filter = search_filter("principal", "", search);
         let request = ListBindingsRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter };

@@ -13,7 +13,8 @@ use super::resources;
 use super::view::{Cell, Field, Form, Part, Section, Tone, short_name};
 
 pub(crate) async fn list(context: Context) -> Response {
-    let (search, page_token) = (context.param("q"), context.param("page").to_owned());
+    let search = context.param("q");
+    let page_token = context.param("page").to_owned();
     let filter = search_filter("name", "rules/", search);
     let request = ListRulesRequest { page_size: PAGE_SIZE, page_token, filter };
     let parts = match context.call(request).await {

@@ -98,7 +98,8 @@ impl Browser {
 
     /// Submits the form of `page` with its hidden fields.
     async fn submit(&self, path: &str, page: &Reply, fields: &str) -> Reply {
-        let (csrf, id) = (page.after("name=\"csrf\" value=\""), page.after("name=\"request_id\" value=\""));
+        let csrf = page.after("name=\"csrf\" value=\"");
+        let id = page.after("name=\"request_id\" value=\"");
         let request = Request::post(path).header("origin", "https://node");
         self.send(request, format!("csrf={csrf}&request_id={id}&{fields}")).await
     }
@@ -145,7 +146,8 @@ async fn long_diff_is_paged_and_summarized() {
         let request = CreateKeyRequest { key_id: format!("key-{number}"), ..Default::default() };
         Step { action: Action::CreateKey.as_str().to_owned(), request: request.encode_to_vec() }
     };
-    let (steps, change_sha256) = ((0..1_000).map(step).collect(), vec![0xab; 32]);
+    let steps = (0..1_000).map(step).collect();
+    let change_sha256 = vec![0xab; 32];
     let admin = Browser::with_role("admin", "cluster");
     admin.reply(Action::GetApproval, &Approval { steps, change_sha256, plan: true, ..Default::default() });
     let first = admin.get("/console/approvals/4").await.html;
@@ -256,7 +258,8 @@ async fn hostile_text_is_escaped() {
 #[tokio::test]
 async fn kmip_object_names_its_client_and_cannot_be_rotated_or_created() {
     let admin = Browser::with_role("admin", "cluster");
-    let (owner, names) = ("spiffe://td/ns/pay/login/ceph".to_owned(), vec![HOSTILE.to_owned()]);
+    let owner = "spiffe://td/ns/pay/login/ceph".to_owned();
+    let names = vec![HOSTILE.to_owned()];
     let object = Key { kmip: Some(KmipObject { owner, names, ..Default::default() }), ..key("kmip-01") };
     admin.reply(Action::GetKey, &object);
     admin.reply(Action::ListKeys, &ListKeysResponse { keys: vec![object], ..Default::default() });
@@ -338,7 +341,8 @@ async fn overview_shows_external_authorities_only_if_there_are_any() {
 async fn overview_shows_the_lasting_root_only_if_there_is_one() {
     let admin = Browser::with_role("admin", "cluster");
     assert!(!admin.get("/console/").await.html.contains("Lasting root"));
-    let (issuer, warnings) = ("certificateIssuers/corp".to_owned(), vec!["the issuer is away".to_owned()]);
+    let issuer = "certificateIssuers/corp".to_owned();
+    let warnings = vec!["the issuer is away".to_owned()];
     admin.reply(Action::GetSvidRoot, &proto::ca::v1::SvidRoot { issuer, warnings, ..Default::default() });
     assert!(admin.get("/console/").await.html.contains("The issuer is away"));
 }
@@ -347,7 +351,8 @@ async fn overview_shows_the_lasting_root_only_if_there_is_one() {
 async fn overview_lists_every_warning_and_the_worst_findings() {
     let admin = Browser::with_role("admin", "cluster");
     assert!(admin.get("/console/").await.html.contains("nothing to report"));
-    let (expiry_warnings, warnings) = (vec!["run `renew a`".to_owned()], vec![format!("run `{HOSTILE}`")]);
+    let expiry_warnings = vec!["run `renew a`".to_owned()];
+    let warnings = vec![format!("run `{HOSTILE}`")];
     let status = proto::cluster::v1::ClusterStatus { expiry_warnings, warnings, ..Default::default() };
     admin.reply(Action::GetClusterStatus, &status);
     let severities = ["low", "low", "low", "critical"];
@@ -400,7 +405,8 @@ async fn key_page_follows_short_pages_of_access_up_to_a_bound() {
 #[tokio::test]
 async fn only_usable_versions_are_shown_as_enabled() {
     use proto::kms::v1::{KeyVersion, ListKeyVersionsResponse, VersionState};
-    let (admin, state) = (Browser::with_role("admin", "cluster"), VersionState::Enabled.into());
+    let admin = Browser::with_role("admin", "cluster");
+    let state = VersionState::Enabled.into();
     let versions = (1..=3).map(|version| KeyVersion { version, state, ..Default::default() }).collect();
     admin.reply(Action::ListKeyVersions, &ListKeyVersionsResponse { versions, ..Default::default() });
     for (enabled, min_version, usable) in [(true, 1, 3), (true, 3, 1), (false, 1, 0)] {
@@ -506,7 +512,8 @@ async fn paging_leads_forward_and_back_with_bounded_urls() {
 
 #[tokio::test]
 async fn form_keeps_its_input_and_reports_the_result_once() {
-    let (path, fields) = ("/console/keys/new", "ns=pay&name=cards&algorithm=ed25519&labels=a%3D%0D%0Aenv%3DEU+prod");
+    let path = "/console/keys/new";
+    let fields = "ns=pay&name=cards&algorithm=ed25519&labels=a%3D%0D%0Aenv%3DEU+prod";
     let id = |page: &Reply| page.after("name=\"request_id\" value=\"");
     let tenant = Browser::with_role("key-admin", "namespaces/pay");
     let form = tenant.get(path).await;
@@ -585,7 +592,8 @@ fn edit_state(page: &Reply) -> String {
 
 #[tokio::test]
 async fn edit_saves_only_a_reviewed_change_to_the_current_settings() {
-    let (path, name) = ("/console/resources/keys/edit", "name=namespaces/pay/keys/cards");
+    let path = "/console/resources/keys/edit";
+    let name = "name=namespaces/pay/keys/cards";
     let cards = Key { algorithm: 1, etag: "r7".to_owned(), description: "\none\ntwo".to_owned(), ..key("cards") };
     let admin = Browser::with_role("admin", "cluster");
     admin.reply(Action::GetKey, &cards);
@@ -614,7 +622,8 @@ async fn edit_saves_only_a_reviewed_change_to_the_current_settings() {
 #[tokio::test]
 async fn pending_edit_is_retried_unchanged() {
     use proto::kms::v1::UpdateKeyRequest;
-    let (path, name) = ("/console/resources/keys/edit", "name=namespaces/pay/keys/cards");
+    let path = "/console/resources/keys/edit";
+    let name = "name=namespaces/pay/keys/cards";
     let cards = Key { algorithm: 1, etag: "r7".to_owned(), ..key("cards") };
     let admin = Browser::with_role("admin", "cluster");
     admin.reply(Action::GetKey, &cards);
@@ -639,7 +648,8 @@ async fn pending_edit_is_retried_unchanged() {
 #[tokio::test]
 async fn edit_keeps_a_hidden_secret() {
     use proto::access::v1::{IdentityProvider, ListIdentityProvidersResponse, SetIdentityProviderRequest};
-    let (path, name) = ("/console/resources/identity-providers/edit", "name=identityProviders/corp");
+    let path = "/console/resources/identity-providers/edit";
+    let name = "name=identityProviders/corp";
     let provider = IdentityProvider {
         name: "identityProviders/corp".to_owned(),
         url: "old".to_owned(),
@@ -665,7 +675,8 @@ async fn edit_keeps_a_hidden_secret() {
 #[tokio::test]
 async fn login_link_is_offered_only_what_the_api_allows() {
     use proto::ca::v1::{ListCertificateProfilesResponse, PkiProfile};
-    let (path, name) = ("/console/resources/certificate-profiles/view", "namespaces/pay/certificateProfiles/web");
+    let path = "/console/resources/certificate-profiles/view";
+    let name = "namespaces/pay/certificateProfiles/web";
     let profile =
         PkiProfile { name: name.to_owned(), issuer: "certificateIssuers/corp".to_owned(), ..Default::default() };
     let list = ListCertificateProfilesResponse { profiles: vec![profile], ..Default::default() };
@@ -686,7 +697,8 @@ async fn login_link_is_offered_only_what_the_api_allows() {
 
 #[tokio::test]
 async fn destruction_needs_the_name_and_is_retried_unchanged() {
-    let (path, name) = ("/console/resources/keys/destroy", "name=namespaces/pay/keys/cards");
+    let path = "/console/resources/keys/destroy";
+    let name = "name=namespaces/pay/keys/cards";
     let admin = Browser::with_role("admin", "cluster");
     admin.reply(Action::GetKey, &Key { etag: "r7".to_owned(), ..key("cards") });
     let form = admin.get(&format!("{path}?{name}&confirm=cards")).await;
@@ -707,7 +719,8 @@ async fn destruction_needs_the_name_and_is_retried_unchanged() {
 
 #[tokio::test]
 async fn rotating_a_convergent_key_gets_a_warning() {
-    let (admin, path) = (Browser::with_role("admin", "cluster"), "/console/keys/pay/cards/rotate");
+    let admin = Browser::with_role("admin", "cluster");
+    let path = "/console/keys/pay/cards/rotate";
     assert!(!admin.get(path).await.html.contains("lookups by ciphertext"));
     admin.reply(Action::GetKey, &Key { derivation: proto::kms::v1::Derivation::Convergent.into(), ..key("cards") });
     assert!(admin.get(path).await.html.contains("lookups by ciphertext"));

@@ -100,7 +100,8 @@ pub fn describe(error: &dyn std::error::Error) -> String {
     while let Some(source) = cause.source() {
         cause = source;
     }
-    let (message, cause) = (error.to_string(), cause.to_string());
+    let message = error.to_string();
+    let cause = cause.to_string();
     redact(&if message.contains(&cause) { message } else { format!("{message}: {cause}") })
 }
 

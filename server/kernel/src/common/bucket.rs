@@ -85,7 +85,8 @@ impl Bucket {
 
     /// Creates an object with `If-None-Match`. Fails with [`io::ErrorKind::AlreadyExists`] instead of replacing one.
     pub fn create(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-        let (store, path) = (Arc::clone(&self.store), Path::from(name));
+        let store = Arc::clone(&self.store);
+        let path = Path::from(name);
         run(async move { store.put_opts(&path, bytes.into(), PutMode::Create.into()).await.map(drop) }.boxed())
     }
 
@@ -94,7 +95,8 @@ impl Bucket {
         if file.metadata()?.len() <= PART_BYTES {
             return self.create(name, read_part(&mut file)?);
         }
-        let (store, path) = (Arc::clone(&self.store), Path::from(name));
+        let store = Arc::clone(&self.store);
+        let path = Path::from(name);
         let mut upload = run(async move { store.put_multipart(&path).await }.boxed())?;
         let sent = send_parts(upload.as_mut(), &mut file);
         let is_sent = sent.is_ok();
@@ -105,12 +107,14 @@ impl Bucket {
 
     /// Deletes an object.
     pub fn delete(&self, name: &str) -> io::Result<()> {
-        let (store, path) = (Arc::clone(&self.store), Path::from(name));
+        let store = Arc::clone(&self.store);
+        let path = Path::from(name);
         run(async move { store.delete(&path).await }.boxed())
     }
 
     fn read_range(&self, name: &str, offset: u64, limit: u64) -> BoxFuture<'static, object_store::Result<ObjectStart>> {
-        let (store, path) = (Arc::clone(&self.store), Path::from(name));
+        let store = Arc::clone(&self.store);
+        let path = Path::from(name);
         let range = GetRange::Bounded(offset..offset.saturating_add(limit));
         Box::pin(async move {
             let object = store.get_opts(&path, GetOptions { range: Some(range), ..GetOptions::default() }).await?;
@@ -161,7 +165,8 @@ mod tests {
 
     #[test]
     fn object_of_several_parts_round_trips() {
-        let (bucket, file) = (Bucket::in_memory(), tempfile::NamedTempFile::new().expect("creates"));
+        let bucket = Bucket::in_memory();
+        let file = tempfile::NamedTempFile::new().expect("creates");
         let content: Vec<u8> = (0..PART_BYTES + 5).map(|at| u8::try_from(at % 251).expect("fits")).collect();
         std::fs::write(file.path(), &content).expect("writes");
         bucket.upload("large", file.reopen().expect("opens")).expect("uploads");

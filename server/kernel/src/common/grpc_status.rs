@@ -111,8 +111,8 @@ mod tests {
         for (line, reason) in listed.iter().zip(&Reason::ALL) {
             let code = format!("{:?}", code(*reason)).to_lowercase();
             let mut cells = line.split('|').map(|cell| cell.trim().trim_matches('`'));
-            let (name, documented_code) =
-                (cells.nth(1), cells.next().map(|documented_code| documented_code.replace('_', "").to_lowercase()));
+            let name = cells.nth(1);
+            let documented_code = cells.next().map(|documented_code| documented_code.replace('_', "").to_lowercase());
             assert_eq!((name, documented_code), (Some(reason.as_str()), Some(code)), "docs/spec/errors.md");
         }
     }

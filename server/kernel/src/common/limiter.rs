@@ -27,7 +27,8 @@ pub struct Permit {
 impl ConcurrencyLimiter {
     /// Creates a limiter. `label` names the limited things in errors, in the plural.
     pub fn new(label: &'static str, total_max: usize, per_caller_max: usize) -> Self {
-        let (callers, tenants) = (Shares::new(usize::MAX), Shares::new(total_max));
+        let callers = Shares::new(usize::MAX);
+        let tenants = Shares::new(total_max);
         Self { label, limits: (total_max, per_caller_max), callers, tenants }
     }
 
@@ -36,7 +37,8 @@ impl ConcurrencyLimiter {
     /// # Errors
     /// Returns `LimitExceeded` if the caller or the node is at its limit.
     pub fn try_acquire(&self, caller: &Principal) -> Result<Permit, Refusal> {
-        let (caller, total) = (self.take_for_caller(caller)?, self.limits.0);
+        let caller = self.take_for_caller(caller)?;
+        let total = self.limits.0;
         let share = self.tenants.take_up_to(None, 1, total);
         let share = share.ok_or_else(|| self.exceeded(&format!("this node has reached the limit of {total}")))?;
         Ok(Permit { _caller: caller, _tenant: share })
@@ -47,7 +49,8 @@ impl ConcurrencyLimiter {
     /// # Errors
     /// Returns `LimitExceeded` if the caller or the tenant is at its limit.
     pub fn try_acquire_as(&self, caller: &Principal, tenant: &Tenant) -> Result<Permit, Refusal> {
-        let (caller, total) = (self.take_for_caller(caller)?, self.limits.0);
+        let caller = self.take_for_caller(caller)?;
+        let total = self.limits.0;
         let share = self.tenants.take_fair(Some(tenant.clone()), 1);
         let share = share.ok_or_else(|| self.exceeded(&format!("`{tenant}` has its share of this node's {total}")))?;
         Ok(Permit { _caller: caller, _tenant: share })
@@ -73,7 +76,8 @@ mod tests {
 
     #[test]
     fn one_caller_cannot_exhaust_all_permits() {
-        let (limiter, caller) = (ConcurrencyLimiter::new("streams", 256, 64), |number| Principal::Node(NodeId(number)));
+        let limiter = ConcurrencyLimiter::new("streams", 256, 64);
+        let caller = |number| Principal::Node(NodeId(number));
         let take =
             |number, count| (0..count).map(|_| limiter.try_acquire(&caller(number))).collect::<Result<Vec<_>, _>>();
         let first = take(1, 64).expect("within the per-caller limit");

@@ -150,7 +150,8 @@ impl TraceParent {
     pub fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let mut fields = headers.get(&TRACEPARENT_HEADER)?.to_str().ok()?.split('-');
         let [version] = parse_hex::<1>(fields.next()?)?;
-        let (trace_id, span_id) = (parse_hex::<16>(fields.next()?)?, parse_hex::<8>(fields.next()?)?);
+        let trace_id = parse_hex::<16>(fields.next()?)?;
+        let span_id = parse_hex::<8>(fields.next()?)?;
         let [flags] = parse_hex::<1>(fields.next()?)?;
         // Later versions may add fields.
         let is_valid_version = version != 0xff && (version != 0 || fields.next().is_none());
@@ -245,7 +246,8 @@ mod tests {
 
     #[tokio::test]
     async fn forwarded_request_continues_the_trace() {
-        let (follower, leader) = (new_tracer(0.0), new_tracer(0.0));
+        let follower = new_tracer(0.0);
+        let leader = new_tracer(0.0);
         let request = async {
             let mut metadata = MetadataMap::new();
             let _span = forward(&mut metadata);

@@ -36,7 +36,8 @@ async fn log_elections(unsealed: &UnsealedNode) {
     let mut logged = None;
     loop {
         let status = Arc::clone(&statuses.borrow_and_update());
-        let (term, current) = (status.term, Some((status.term, status.leader)));
+        let term = status.term;
+        let current = Some((status.term, status.leader));
         match status.leader {
             _ if current == logged => {}
             Some(_) if status.role == Role::Leader => tracing::info!(term, "this node was elected leader"),
@@ -56,7 +57,8 @@ async fn log_elections(unsealed: &UnsealedNode) {
 ///
 /// Nodes commit a report every second, so a new commit is the usual proof of a leader.
 async fn watch_leader(unsealed: &UnsealedNode, silence: Duration) {
-    let (mut statuses, mut is_lost) = (unsealed.raft.watch_status(), false);
+    let mut statuses = unsealed.raft.watch_status();
+    let mut is_lost = false;
     loop {
         let committed = unsealed.raft.status().committed;
         let has_commit = async {
@@ -123,7 +125,8 @@ async fn log_peers(unsealed: &UnsealedNode, silence: Duration) {
 }
 
 async fn log_readiness(node: &Node) {
-    let (mut logged, mut grace) = (None, STARTUP_GRACE);
+    let mut logged = None;
+    let mut grace = STARTUP_GRACE;
     loop {
         sleep(TICK).await;
         let readiness = node.check_ready().map_err(|refusal| refusal.message);

@@ -22,14 +22,16 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs until the node is sealed or stopped.
 pub(crate) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     let probed = |path: PathBuf| {
-        let (writes, stop) = (DiskWrites::default(), unsealed.stop.clone());
+        let writes = DiskWrites::default();
+        let stop = unsealed.stop.clone();
         let probing = probe_repeatedly(path, writes.clone());
         unsealed.spawn_finite("disk probe", async move {
             stop.run_until_cancelled(probing).await;
         });
         writes
     };
-    let (data_dir, audit_dir) = (node.data_dir.path().to_owned(), node.data_dir.join("audit"));
+    let data_dir = node.data_dir.path().to_owned();
+    let audit_dir = node.data_dir.join("audit");
     let audit = unsealed.audit.disk_writes().into_iter().chain([probed(audit_dir.clone())]);
     let mut disks = [
         (Disk::Raft, data_dir, Watchdog::new(unsealed.raft.disk_writes())),
@@ -43,7 +45,8 @@ pub(crate) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
                 continue;
             }
             unsealed.hung_disks.set(*disk, is_hung);
-            let (contents, path) = (disk.contents(), path.display());
+            let contents = disk.contents();
+            let path = path.display();
             if is_hung {
                 tracing::error!(%path, "the disk of the {contents} is hung: no write has finished for {timeout:?}");
             } else {
@@ -93,8 +96,8 @@ impl Writer {
     fn tick(&mut self) -> Duration {
         let finished = self.writes.finished();
         let is_stalled = finished == self.finished && self.writes.pending() > 0;
-        (self.finished, self.stalled_for) =
-            (finished, if is_stalled { self.stalled_for + TICK } else { Duration::ZERO });
+        self.finished = finished;
+        self.stalled_for = if is_stalled { self.stalled_for + TICK } else { Duration::ZERO };
         self.stalled_for
     }
 }
@@ -102,7 +105,8 @@ impl Writer {
 async fn probe_repeatedly(path: PathBuf, writes: DiskWrites) {
     loop {
         sleep(PROBE_INTERVAL).await;
-        let (path, writes) = (path.clone(), writes.clone());
+        let path = path.clone();
+        let writes = writes.clone();
         // A disk that returns an error is not hung, and the real writes report that error.
         let _ = tokio::task::spawn_blocking(move || probe(&path, &writes)).await;
     }
@@ -125,9 +129,12 @@ mod tests {
     /// Makes writes that take these numbers of ticks, beside a writer that never stalls. Returns the ticks at which the
     /// disk became hung or recovered.
     fn transitions(write_ticks: &[u32]) -> Vec<u32> {
-        let (writes, other) = (DiskWrites::default(), DiskWrites::default());
+        let writes = DiskWrites::default();
+        let other = DiskWrites::default();
         let mut watchdog = Watchdog::new([writes.clone(), other.clone()]);
-        let (mut now, mut was_hung, mut changes) = (0, false, Vec::new());
+        let mut now = 0;
+        let mut was_hung = false;
+        let mut changes = Vec::new();
         for ticks in write_ticks {
             let _write = writes.start();
             for _ in 0..*ticks {

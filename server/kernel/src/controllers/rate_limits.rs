@@ -12,7 +12,8 @@ use crate::node::unsealed::UnsealedNode;
 
 /// Runs until the node is sealed or stopped.
 pub async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
-    let (mut check, mut sweep) = (interval(DISK_CHECK_INTERVAL.to_std()), interval(IDLE_SWEEP_INTERVAL));
+    let mut check = interval(DISK_CHECK_INTERVAL.to_std());
+    let mut sweep = interval(IDLE_SWEEP_INTERVAL);
     check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_final = false;

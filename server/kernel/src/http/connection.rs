@@ -30,7 +30,8 @@ impl ApiConnection {
 
     /// Returns the credentials of this connection.
     pub fn to_credentials(&self, front_end: FrontEnd) -> Credentials {
-        let (certificates, source) = (Arc::clone(&self.certificates), Some(self.source));
+        let certificates = Arc::clone(&self.certificates);
+        let source = Some(self.source);
         Credentials { certificates, spki: self.spki, bearer: None, source, front_end, route: None }
     }
 

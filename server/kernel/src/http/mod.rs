@@ -106,7 +106,8 @@ pub fn has_media_type(headers: &HeaderMap, expected: &str) -> bool {
 
 /// Returns the error for a request that exceeds the size limits.
 pub fn too_large() -> HttpError {
-    let (json, decoded) = (JSON_REQUEST_BYTES_MAX / 1_024, REQUEST_BYTES_MAX / 1_024);
+    let json = JSON_REQUEST_BYTES_MAX / 1_024;
+    let decoded = REQUEST_BYTES_MAX / 1_024;
     let message =
         format!("the request exceeds {json} KiB of JSON or {decoded} KiB decoded: split it, or use a data key");
     HttpError::invalid(StatusCode::PAYLOAD_TOO_LARGE, message)

@@ -29,8 +29,10 @@ pub(super) fn generate_under(cluster_key: &SecretBytes, key_set: u32) -> Result<
     let signer = P256Signer::generate();
     let id = ca::spki_hash(&signer.spki_der());
     let serial = Serial::from_random(crypto::entropy::array());
-    let (certificate, not_after) = (ca::generate_api_root(&signer, serial).map_err(internal)?, ca::API_ROOT_NOT_AFTER);
-    let (wrapping_key, salt) = (wrapping_key(cluster_key), crypto::entropy::array());
+    let certificate = ca::generate_api_root(&signer, serial).map_err(internal)?;
+    let not_after = ca::API_ROOT_NOT_AFTER;
+    let wrapping_key = wrapping_key(cluster_key);
+    let salt = crypto::entropy::array();
     let wrapped = crypto::wrap::wrap(wrapping_key.expose(), salt, &associated_data(id), signer.to_pkcs8().expose());
     Ok(ApiRoot { id, certificate, key_wrapped: with_key_set(key_set, wrapped.map_err(internal)?), not_after })
 }

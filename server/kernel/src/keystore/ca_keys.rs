@@ -249,7 +249,8 @@ mod tests {
     fn keys_survive_interrupted_root_key_rotation() {
         let temporary = crate::common::data_dir::tests::temporary();
         let data_dir = DataDir::open(temporary.path()).expect("opens");
-        let (old, new) = (Arc::new(Root::generate(1).expect("locks")), Arc::new(Root::generate(2).expect("locks")));
+        let old = Arc::new(Root::generate(1).expect("locks"));
+        let new = Arc::new(Root::generate(2).expect("locks"));
         let both = [Arc::clone(&old), Arc::clone(&new)];
         let open =
             |roots: &[Arc<Root>], active| CaKeyStore::open(&data_dir, roots, active, ClusterId([1; 16]), NodeId(1));
@@ -274,7 +275,8 @@ mod tests {
         let data_dir = DataDir::open(temporary.path()).expect("opens");
         let roots = [Arc::new(Root::generate(1).expect("locks"))];
         let open = || CaKeyStore::open(&data_dir, &roots, &roots[0], ClusterId([1; 16]), NodeId(1));
-        let (key, aad) = (derive_wrapping_key(&roots[0]), open().expect("opens").aad);
+        let key = derive_wrapping_key(&roots[0]);
+        let aad = open().expect("opens").aad;
         let invalid_key = postcard::to_stdvec(&KeyFile { keys: vec![vec![1, 2, 3]] }).expect("encodes");
         for plain in [vec![0xff], invalid_key] {
             let ciphertext = crypto::wrap::wrap(key.expose(), crypto::entropy::array(), &aad, &plain).expect("wraps");

@@ -68,7 +68,8 @@ pub fn wrap(
     path_length: u8,
 ) -> Result<CertificateIssuerKey, Refusal> {
     let id = ca::spki_hash(key.spki_der());
-    let (wrapping_key, salt) = (wrapping_key(keyring, state, state.key_set())?, crypto::entropy::array());
+    let wrapping_key = wrapping_key(keyring, state, state.key_set())?;
+    let salt = crypto::entropy::array();
     let wrapped = crypto::wrap::wrap(wrapping_key.expose(), salt, &associated_data(id), key.pkcs8().expose());
     Ok(CertificateIssuerKey {
         id,

@@ -144,7 +144,8 @@ mod tests {
 
     #[test]
     fn cache_is_limited_by_locked_bytes() {
-        let (key, cache) = (KeyId([7; 16]), KeyCache::default());
+        let key = KeyId([7; 16]);
+        let cache = KeyCache::default();
         let long = |version| {
             let algorithm = kms::Algorithm::RsaPss4096Sha512;
             Arc::new(KeyMaterial::new(key, version, algorithm, &[9; 2_400]).expect("locks"))
@@ -162,7 +163,9 @@ mod tests {
 
     #[test]
     fn one_namespace_evicts_only_its_own_keys() {
-        let (small_id, large_id, cache) = (KeyId([1; 16]), KeyId([9; 16]), KeyCache::default());
+        let small_id = KeyId([1; 16]);
+        let large_id = KeyId([9; 16]);
+        let cache = KeyCache::default();
         let evil = NamespaceName::parse("evil").expect("valid name");
         let material = |key, version| {
             Arc::new(KeyMaterial::new(key, version, kms::Algorithm::RsaPss4096Sha512, &[9; 2_400]).expect("locks"))
@@ -174,10 +177,12 @@ mod tests {
 
     #[test]
     fn destroyed_version_is_wiped_and_never_recached() {
-        let (key, cache) = (KeyId([7; 16]), KeyCache::default());
+        let key = KeyId([7; 16]);
+        let cache = KeyCache::default();
         let material =
             |version| Arc::new(KeyMaterial::new(key, version, kms::Algorithm::Aes256Gcm, &[9; 32]).expect("locks"));
-        let (one, two) = (material(1), material(2));
+        let one = material(1);
+        let two = material(2);
         assert!(cache.insert(&ns(), (key, 1), &one) && cache.insert(&ns(), (key, 2), &two));
         cache.wipe(key, &[1]);
         assert!(cache.get((key, 1)).is_none() && cache.get((key, 2)).is_some());
@@ -189,10 +194,13 @@ mod tests {
 
     #[test]
     fn destroyed_namespace_is_wiped_and_never_recached() {
-        let (mine, other, cache) = (KeyId([7; 16]), KeyId([8; 16]), KeyCache::default());
+        let mine = KeyId([7; 16]);
+        let other = KeyId([8; 16]);
+        let cache = KeyCache::default();
         let material = |key| Arc::new(KeyMaterial::new(key, 1, kms::Algorithm::Aes256Gcm, &[9; 32]).expect("locks"));
         let pay = NamespaceName::parse("pay").expect("valid name");
-        let (lost, kept) = (material(mine), material(other));
+        let lost = material(mine);
+        let kept = material(other);
         assert!(cache.insert(&pay, (mine, 1), &lost) && cache.insert(&ns(), (other, 1), &kept));
         let kek = Arc::new(LockedSecret::new(&[3; 32]).expect("locks"));
         assert!(cache.insert_namespace_key(&pay, 0, &kek) && cache.insert_namespace_key(&ns(), 0, &kek));

@@ -66,9 +66,11 @@ pub(crate) fn derive(cluster_key: &SecretBytes, info: &[&[u8]]) -> Secret<32> {
 /// # Errors
 /// Fails if a current key cannot be unwrapped.
 pub fn generate_replacement(keyring: &Keyring, state: &State, recovery: Revision) -> Result<KeyReplacement, Refusal> {
-    let (root_epoch, key_set) = (state.root_epoch(), state.key_set());
+    let root_epoch = state.root_epoch();
+    let key_set = state.key_set();
     let namespace_keys = state.undestroyed_namespaces().map(|(name, row)| {
-        let (old, new) = (keyring.unwrap_namespace_key(name, namespace_kek(state, row))?, entropy::secret::<32>());
+        let old = keyring.unwrap_namespace_key(name, namespace_kek(state, row))?;
+        let new = entropy::secret::<32>();
         let wrapped = keyring.wrap_namespace_key(root_epoch, name, new.expose())?;
         let previous_wrapped =
             wrapping::wrap_previous_namespace_key(new.expose(), name, key_set, entropy::array(), old.expose());
@@ -78,7 +80,8 @@ pub fn generate_replacement(keyring: &Keyring, state: &State, recovery: Revision
 
     let cluster = state.cluster().ok_or_else(|| internal("the cluster is not initialized"))?;
     let signer = P256Signer::generate();
-    let (old, new) = (keyring.cluster_key(root_epoch, &cluster.key_wrapped)?, signer.to_pkcs8());
+    let old = keyring.cluster_key(root_epoch, &cluster.key_wrapped)?;
+    let new = signer.to_pkcs8();
     let wrapping_key = previous_key_wrapping_key(&new);
     let previous_wrapped =
         wrap::wrap(wrapping_key.expose(), entropy::array(), &associated_data(&cluster.spki), old.expose());

@@ -274,7 +274,8 @@ impl Keyring {
         binding: MaterialWrapContext<'_>,
         pregenerated: Option<&NewMaterial>,
     ) -> Result<WrappedMaterial, Refusal> {
-        let (key_set, kek) = (kek.key_set, self.namespace_key(binding.namespace, kek)?);
+        let key_set = kek.key_set;
+        let kek = self.namespace_key(binding.namespace, kek)?;
         let wrap = |material: &NewMaterial| WrappedMaterial {
             wrapped: wrapping::with_key_set(
                 key_set,
@@ -634,7 +635,8 @@ mod tests {
     #[tokio::test]
     async fn canceled_generation_result_is_reused_once() {
         let ours = keyring(&[1; 32]);
-        let (requested, other) = (kms::Algorithm::RsaPss2048Sha256, kms::Algorithm::RsaOaep2048Sha256);
+        let requested = kms::Algorithm::RsaPss2048Sha256;
+        let other = kms::Algorithm::RsaOaep2048Sha256;
         assert!(
             ours.generate_slow_material(None, requested).now_or_never().is_none(),
             "generation does not finish immediately"
@@ -658,7 +660,8 @@ mod tests {
 
     #[tokio::test]
     async fn backlog_of_one_namespace_does_not_delay_key_generation_in_another() {
-        let (ours, algorithm) = (keyring(&[1; 32]), kms::Algorithm::RsaPss2048Sha256);
+        let ours = keyring(&[1; 32]);
+        let algorithm = kms::Algorithm::RsaPss2048Sha256;
         let [evil, pay] = ["evil", "pay"].map(|name| NamespaceName::parse(name).expect("valid name"));
         let running = ours.generation_lock.lock().await;
         let mut calls: Vec<_> = [&evil; 20]

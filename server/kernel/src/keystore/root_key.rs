@@ -70,7 +70,8 @@ mod tests {
     #[test]
     fn root_id_is_deterministic_and_hides_key() {
         let key = crypto::entropy::secret::<32>();
-        let (one, again) = (Root::new(1, &key).expect("locks"), Root::new(2, &key).expect("locks"));
+        let one = Root::new(1, &key).expect("locks");
+        let again = Root::new(2, &key).expect("locks");
         assert_eq!(one.id, again.id);
         assert_ne!(one.id, Root::generate(1).expect("locks").id);
         assert!(!key.expose().windows(8).any(|part| one.id.0.windows(8).any(|name| name == part)));

@@ -141,8 +141,10 @@ pub async fn catch_up(unsealed: &UnsealedNode) -> CatchUpReport {
     };
     let committed = join_all(nodes.iter().copied().map(commit)).await;
     let fresh = timeout(CATCH_UP_STEP_TIMEOUT, unsealed.fresh_state()).await.ok().and_then(Result::ok);
-    let (is_fresh, state) = (fresh.is_some(), fresh.unwrap_or_else(|| unsealed.state()));
-    let (heads, cluster_size) = (state.audit_heads(), state.cluster_audit_head().size);
+    let is_fresh = fresh.is_some();
+    let state = fresh.unwrap_or_else(|| unsealed.state());
+    let heads = state.audit_heads();
+    let cluster_size = state.cluster_audit_head().size;
     let copy_all = async {
         let copies = heads.iter().filter(|head| head.log != LogName::Cluster && keeps(unsealed, &state, head.log));
         join_all(copies.map(|head| extend_copy(unsealed, head, Accept::Proven))).await;
@@ -214,7 +216,8 @@ pub async fn extend_copy(unsealed: &UnsealedNode, head: &Head, accept: Accept) {
     if unsealed.audit.head(log).is_none_or(|local| local.size < row.pruned.size()) {
         store(unsealed, log, Chunk { start: row.pruned.clone(), leaves: Vec::new() }).await;
     }
-    let (size, mut peers) = (|| row.skip_lost(local_head(unsealed, log).size), sources(unsealed, log));
+    let size = || row.skip_lost(local_head(unsealed, log).size);
+    let mut peers = sources(unsealed, log);
     while size() < head.size {
         let start = size();
         let target = row.proving_head(start, head);
@@ -286,7 +289,8 @@ pub async fn serve_leaves(
 /// Fails if the end of a range cannot be read, for example because its file was deleted a moment ago.
 pub async fn stored_ranges(unsealed: &UnsealedNode, log: &str) -> Result<ListAuditRangesResponse, Refusal> {
     let log = LogName::parse(log).ok_or_else(|| Refusal::not_found(ResourceKind::AuditLog, &log))?;
-    let (size, mut start) = (local_head(unsealed, log).size, unsealed.state().audit_log(log).pruned.size());
+    let size = local_head(unsealed, log).size;
+    let mut start = unsealed.state().audit_log(log).pruned.size();
     let mut ranges = Vec::new();
     for gap in unsealed.audit.missing(log).into_iter().chain(std::iter::once(size..size)) {
         if start < gap.start {
@@ -368,7 +372,8 @@ async fn fetch(unsealed: &UnsealedNode, peer: NodeId, head: &Head, range: Range<
         let extends_copy = chunk.start.head(head.log) == local_head(unsealed, head.log) && chunk.end() < head.size;
         return (accept == Accept::Unproven && extends_copy).then_some(chunk);
     }
-    let (head, proof): (_, Vec<_>) = (*head, response.proof.as_chunks().0.iter().copied().map(Hash).collect());
+    let head = *head;
+    let proof: Vec<_> = response.proof.as_chunks().0.iter().copied().map(Hash).collect();
     let verify = move || verify_consistency(&chunk.end_frontier().head(head.log), &head, &proof).then_some(chunk);
     let verified = tokio::task::spawn_blocking(verify).await.ok()?;
     if verified.is_none() {

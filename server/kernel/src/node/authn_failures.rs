@@ -60,7 +60,8 @@ impl AuthnFailureCounter {
     /// Counts a rejected request whose credential is authentic. If there are too many credentials, it is counted like
     /// any other failure.
     pub(crate) fn count_identified(&self, event: Event) {
-        let (mut identified, key) = (self.identified.lock(), (event.principal.clone(), event.credential.clone()));
+        let mut identified = self.identified.lock();
+        let key = (event.principal.clone(), event.credential.clone());
         let max = if event.principal == Principal::Unauthenticated { UNAUTHENTICATED_JWTS_MAX } else { SOURCES_MAX };
         if identified.len() >= max && !identified.contains_key(&key) {
             return self.count(event.action, event.source, None);
@@ -82,7 +83,8 @@ impl AuthnFailureCounter {
             key = (key.0, None, key.2);
         }
         let (count, latest) = calls.entry(key).or_default();
-        (*count, *latest) = (count.saturating_add(1), error.or(latest.take()));
+        *count = count.saturating_add(1);
+        *latest = error.or(latest.take());
         *count
     }
 

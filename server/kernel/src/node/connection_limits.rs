@@ -33,9 +33,11 @@ impl Limiters {
                  setting, or raise RLIMIT_NOFILE (`LimitNOFILE=` in systemd, `ulimit -n`)"
             ));
         }
-        let (per_address, peer) = (settings.per_address.unwrap_or(CONNECTIONS_PER_ADDRESS_MAX), PEER_CONNECTIONS_MAX);
+        let per_address = settings.per_address.unwrap_or(CONNECTIONS_PER_ADDRESS_MAX);
+        let peer = PEER_CONNECTIONS_MAX;
         tracing::info!(open_files, api, web, health, admin, peer, per_address, "connection limits");
-        let (grpc, http) = (CONNECTION_IDLE_TIMEOUT.to_std(), HTTP_IDLE_TIMEOUT.to_std());
+        let grpc = CONNECTION_IDLE_TIMEOUT.to_std();
+        let http = HTTP_IDLE_TIMEOUT.to_std();
         let limiter = |name, capacity, idle| ConnectionLimiter::new(name, capacity, CONNECTIONS_PER_ADDRESS_MAX, idle);
         Ok(Self {
             api: ConnectionLimiter::new("api listener", api, per_address, grpc),
@@ -50,7 +52,8 @@ impl Limiters {
 fn capacities(open_files: usize, api_max: usize) -> [usize; 4] {
     let reserved = NODE_RESERVED_FILES_MIN.max(open_files / 8);
     let available = open_files.saturating_sub(reserved + PEER_CONNECTIONS_MAX);
-    let (web, local) = (CONNECTIONS_MAX.min(available / 8), LOCAL_CONNECTIONS_MAX.min(available / 16));
+    let web = CONNECTIONS_MAX.min(available / 8);
+    let local = LOCAL_CONNECTIONS_MAX.min(available / 16);
     [api_max.min(available - web - 2 * local), web, local, local]
 }
 

@@ -133,7 +133,8 @@ impl UnsealedNode {
     /// # Errors
     /// Fails if `apply` refuses the command or no leader accepts it.
     pub async fn propose_own_with_retries(&self, command: Command) -> Result<Reply, Refusal> {
-        let (wait, started) = (ElectionWait::default(), Instant::now());
+        let wait = ElectionWait::default();
+        let started = Instant::now();
         loop {
             let result = Box::pin(self.propose_own(command.clone())).await;
             let has_no_leader = result.as_ref().is_err_and(|refusal| refusal.reason == Reason::NoQuorum);

@@ -58,7 +58,8 @@ impl ProviderFetcher {
         }
         let Some(url) = document.get("userinfo_endpoint").and_then(Value::as_str) else { return Ok(Map::new()) };
         web_endpoint(url)?;
-        let (tls, bearer_token) = (Arc::clone(&self.tls), Some(access_token));
+        let tls = Arc::clone(&self.tls);
+        let bearer_token = Some(access_token);
         let request = GetRequest { url, tls, bearer_token, max_bytes: FEDERATED_BUNDLE_BYTES_MAX };
         let response = send_for_provider(request, None, &self.provider).await?;
         if response.status != 200 {
@@ -142,7 +143,8 @@ async fn send_for_provider(
             Ok(Err(_)) | Err(_) => Vec::new(),
         },
     };
-    let (host, is_provider_host) = (url.host_str().unwrap_or_default(), url.host_str() == provider.host_str());
+    let host = url.host_str().unwrap_or_default();
+    let is_provider_host = url.host_str() == provider.host_str();
     if !addresses.iter().all(|address| is_allowed_target(address.ip(), is_provider_host)) {
         return Err(format!(
             "`{host}` has a link-local address, or an internal one and is not the identity provider's host"

@@ -50,10 +50,12 @@ impl LogTail {
 
     /// Adds the entry that `state` has just applied, and drops those that the destination has.
     pub(super) fn push(&self, state: &State, payload: &[u8]) {
-        let (mut tail, size) = (self.0.lock(), payload.len() + FRAMING_BYTES);
+        let mut tail = self.0.lock();
+        let size = payload.len() + FRAMING_BYTES;
         let stored = state.protection().head.map_or(0, |head| head.index);
         while let Some(entry) = tail.entries.pop_front_if(|entry| entry.index <= stored) {
-            (tail.start, tail.bytes) = (entry.index, tail.bytes - entry.payload.len() - FRAMING_BYTES);
+            tail.start = entry.index;
+            tail.bytes = tail.bytes - entry.payload.len() - FRAMING_BYTES;
         }
         if state.has_destination() && tail.bytes + size <= TAIL_BYTES_MAX {
             tail.entries.push_back(EncodedEntry { index: state.index(), payload: payload.into() });

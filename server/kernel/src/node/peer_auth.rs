@@ -93,7 +93,9 @@ mod tests {
     fn proof_requires_shared_root_key_and_matching_ids() {
         let call =
             |names, keyring: &Keyring| PeerAuthInterceptor::new(names, keyring).call(Request::new(())).expect("passes");
-        let (ours, next, theirs) = (keyring([(1, 1)]), keyring([(1, 1), (2, 2)]), keyring([(1, 3)]));
+        let ours = keyring([(1, 1)]);
+        let next = keyring([(1, 1), (2, 2)]);
+        let theirs = keyring([(1, 3)]);
         let request = call(names(1, 2), &ours);
         assert!(has_root_key_proof(request.metadata(), names(1, 2), &ours));
         assert!(has_root_key_proof(request.metadata(), names(1, 2), &next), "the receiver also has a staged root key");

@@ -105,7 +105,8 @@ impl UnsealedNode {
         if self.state().is_protected(Revision(index)) {
             return Ok(());
         }
-        let (_span, mut views) = (trace::child("protection"), self.raft.watch_state());
+        let _span = trace::child("protection");
+        let mut views = self.raft.watch_state();
         let protected = views.wait_for(|view| view.state.state.is_protected(Revision(index)));
         if tokio::time::timeout(WAIT_TIMEOUT, protected).await.is_ok_and(|view| view.is_ok()) {
             return Ok(());

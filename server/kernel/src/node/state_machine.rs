@@ -246,7 +246,8 @@ mod tests {
     #[test]
     fn undecodable_entry_stops_node_with_reason() {
         let (mut machine, _channels) = machine();
-        let (actor, command) = (Principal::Node(NodeId(1)), Command::Cluster(ClusterCommand::ResetTime));
+        let actor = Principal::Node(NodeId(1));
+        let command = Command::Cluster(ClusterCommand::ResetTime);
         let known = Proposal {
             actor,
             at: Time(1),
@@ -278,7 +279,8 @@ mod tests {
     }
 
     fn report(machine: &mut StateMachine, number: u64, hash: StateHash) {
-        let (node, state_hash) = (NodeId(number), Some(hash));
+        let node = NodeId(number);
+        let state_hash = Some(hash);
         let report = state::NodeReport {
             steady: None,
             node,
@@ -322,7 +324,9 @@ mod tests {
         .into();
         apply(&mut machine, Principal::LocalAdmin, init);
         for number in [2, 3] {
-            let (id, secret_hash, kind) = (types::TokenId([number; 16]), [number; 32], state::JoinKind::Node);
+            let id = types::TokenId([number; 16]);
+            let secret_hash = [number; 32];
+            let kind = state::JoinKind::Node;
             let create =
                 state::JoinTokenCommand::Create { id, secret_hash, kind, expires, allowed_namespaces: Vec::new() }
                     .into();
@@ -378,7 +382,8 @@ mod tests {
     #[test]
     fn data_outside_the_supported_versions_stops_node() {
         let mut machine = first_of_three_voters();
-        let (earlier, later) = (state::VERSION_NEWEST - 1, state::VERSION_NEWEST + 1);
+        let earlier = state::VERSION_NEWEST - 1;
+        let later = state::VERSION_NEWEST + 1;
         for (version, advice) in [(earlier, "use a newer build"), (later, "use the build that wrote it")] {
             machine.versions = SupportedVersions { oldest: version, newest: version, ..SupportedVersions::CURRENT };
             let message = machine.check().expect_err("the state machine stops").to_string();

@@ -109,7 +109,8 @@ impl StreamWakers {
     ) -> (StateView, bool) {
         // Under this lock, each change in the state is either counted or pending.
         let mut channels = self.0.lock();
-        let (state, counted) = (unsealed.state(), *wakes.borrow_and_update());
+        let state = unsealed.state();
+        let counted = *wakes.borrow_and_update();
         channels.compare(&state);
         let is_pending = agent.is_some_and(|name| channels.pending.concerns(name));
         (state, std::mem::replace(changes, counted) != counted || is_pending)

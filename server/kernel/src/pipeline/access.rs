@@ -30,7 +30,8 @@ pub struct Access {
 impl Access {
     /// Creates an access that has no attributes of the request.
     pub fn new(action: Action, target: &Target) -> Self {
-        let (encryption_context, settings) = (BTreeMap::new(), Settings::default());
+        let encryption_context = BTreeMap::new();
+        let settings = Settings::default();
         Self { action, target: target.clone(), encryption_context, recipient: None, settings, new_algorithm: None }
     }
 

@@ -29,7 +29,8 @@ pub(super) fn admit(
     authorized: Option<&Target>,
     mut cost: Cost,
 ) -> Result<(), Refusal> {
-    let (principal, no_overrides) = (&caller.principal, LimitValues::new());
+    let principal = &caller.principal;
+    let no_overrides = LimitValues::new();
     let reject = |rejection: Rejection| {
         node.metrics.record_rate_limited(rejection.limit);
         rejection.refusal
@@ -80,7 +81,8 @@ pub fn admit_traffic<'a>(
     namespace: &NamespaceName,
     events: impl Iterator<Item = &'a Event>,
 ) -> Result<(), Refusal> {
-    let (mut caller, target) = (caller.clone(), Target::Namespace(namespace.clone()));
+    let mut caller = caller.clone();
+    let target = Target::Namespace(namespace.clone());
     admit(node, state, &mut caller, Action::HttpRequest, Some(&target), Cost::default())?;
     caller.admission.charge_audit_bytes(events.map(record_bytes).sum());
     Ok(())

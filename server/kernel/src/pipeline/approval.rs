@@ -158,7 +158,8 @@ impl Mutation<()> for wire::CreateApprovalRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (state, caller) = (context.state, context.caller);
+        let state = context.state;
+        let caller = context.caller;
         let checked = context.prepared.get::<CheckedSteps>().cloned();
         let CheckedSteps { steps, replaces } =
             checked.ok_or_else(|| Refusal::new(Reason::Internal, "the steps were not checked"))?;
@@ -193,7 +194,8 @@ impl Mutation<()> for wire::ExecutePlanRequest {
         unsealed: &UnsealedNode,
         caller: &Caller,
     ) -> Result<Prepared, ProposalError> {
-        let (id, state) = (parse_name(&self.name)?, unsealed.fresh_state().await?);
+        let id = parse_name(&self.name)?;
+        let state = unsealed.fresh_state().await?;
         let is_deployer = holds_role(&state, caller, Role::Deployer);
         let completed = state.approved_plan(id, &caller.principal, is_deployer, effective_time(&state))?.completed;
         let steps: Vec<wire::Step> = state.approval_steps(id).skip(completed as usize).map(step_to_wire).collect();

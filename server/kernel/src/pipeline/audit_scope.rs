@@ -132,7 +132,8 @@ pub(super) fn count_authn_failure(
     node.metrics.record_authn_failure(kind, identified.as_ref().map_or("unknown", |(_, cause)| *cause));
     match identified {
         Some((mut event, cause)) => {
-            (event.source, event.front_end) = (credentials.source, Some(credentials.front_end));
+            event.source = credentials.source;
+            event.front_end = Some(credentials.front_end);
             event.outcome = Outcome::Deny(refusal.reason);
             event.detail = event.detail.text("cause", cause);
             node.authn_failures.count_identified(event);

@@ -479,7 +479,8 @@ fn login_role_certificate(
 }
 
 fn verified_svid(state: &StateView, credentials: &Credentials, now: Time) -> Option<VerifiedSvid> {
-    let (own, external) = (|| untainted_roots(state), || state.external_api_bundle());
+    let own = || untainted_roots(state);
+    let external = || state.external_api_bundle();
     credentials.certificates.svid(now, state.bundle_sequence(), own, external)
 }
 

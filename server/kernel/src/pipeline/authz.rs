@@ -220,8 +220,11 @@ fn check_all(
     if let Err(refusal) = usable.and_then(|()| accesses.iter().try_for_each(check_token)) {
         return (Err(refusal), Detail::new());
     }
-    let (now, source_ip) = (expiry_time(state), caller.source.map(|source| source.ip().to_canonical()));
-    let (mut first_detail, mut allowed, mut work) = (None, Vec::<&Access>::new(), 0_usize);
+    let now = expiry_time(state);
+    let source_ip = caller.source.map(|source| source.ip().to_canonical());
+    let mut first_detail = None;
+    let mut allowed = Vec::<&Access>::new();
+    let mut work = 0_usize;
     let mut all_delegated = first.action.oversight() == Oversight::Delegable && state.approval_rules().is_some();
     for access in accesses {
         // Accesses that differ only in their encryption context are decided once, unless a policy reads it.
@@ -246,8 +249,8 @@ fn check_all(
         let reads_context = authorizer.reads("encryption_context");
         let mut encryption_context = if reads_context { access.encryption_context.clone() } else { Default::default() };
         encryption_context.retain(|key, value| key.len().max(value.len()) <= POLICY_TEXT_BYTES_MAX);
-        let (recipient, settings) =
-            (access.recipient.map(kms::RecipientPublicKey::fingerprint), access.settings.clone());
+        let recipient = access.recipient.map(kms::RecipientPublicKey::fingerprint);
+        let settings = access.settings.clone();
         let vault = caller.vault_request();
         let context = Context { now, source_ip, encryption_context, recipient, settings, vault, ..Context::default() };
         let resource = access.resource(state);

@@ -321,7 +321,8 @@ impl Bearer {
             let bundle = Bundle::from_authorities(id.trust_domain().clone(), 0, [signer]);
             let svid = ca::jwt::verify(&self.text, &audience, &[&bundle], time).map_err(|error| error.to_string())?;
             let serial = svid.serial().ok_or("the JWT-SVID has no serial number")?;
-            let (kind, agent) = (CredentialKind::JwtSvid, svid.agent());
+            let kind = CredentialKind::JwtSvid;
+            let agent = svid.agent();
             return Ok(Holder {
                 principal: Principal::Workload(svid.spiffe_id),
                 authentication: Authentication { kind, agent, ..Authentication::default() },

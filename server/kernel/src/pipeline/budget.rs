@@ -34,7 +34,8 @@ pub fn remaining_items(unsealed: &UnsealedNode, state: &State, account: &BudgetA
 pub async fn release_blocks(unsealed: Arc<UnsealedNode>) {
     let blocks = unsealed.local::<BudgetBlocks>();
     while unsealed.stop.run_until_cancelled(tokio::time::sleep(NODE_REPORT_INTERVAL.to_std())).await.is_some() {
-        let (nodes, now) = (unsealed.state().nodes().count() as u64, unsealed.state().time());
+        let nodes = unsealed.state().nodes().count() as u64;
+        let now = unsealed.state().time();
         blocks.prune(now);
         while nodes > 1
             && unsealed.lease.check(ClockReading::now()).is_ok()
@@ -118,7 +119,8 @@ pub(super) async fn try_reserve(
     let lease = BudgetLease { namespace: namespace.clone(), account: account.clone(), budget, min_items };
     let leased = async {
         current.check_budget_lease(&lease)?;
-        let (turn, unsealed) = (unsealed.proposals.wait_for_turn(tenant, 0).await?, node.unsealed()?);
+        let turn = unsealed.proposals.wait_for_turn(tenant, 0).await?;
+        let unsealed = node.unsealed()?;
         // The block is kept even if the caller cancels.
         run_to_completion(async move {
             let _held = (turn, lease_guard);
@@ -157,7 +159,8 @@ fn audit_detail(account: &BudgetAccount, budget: Budget, left: u64) -> Detail {
 }
 
 async fn lease_block(unsealed: &UnsealedNode, lease: BudgetLease) -> Result<(), Refusal> {
-    let (account, budget) = (lease.account.clone(), lease.budget);
+    let account = lease.account.clone();
+    let budget = lease.budget;
     let command = Command::Usage(UsageCommand::LeaseBudget { node: unsealed.node, lease });
     let Reply::Budget { items, end } = unsealed.propose_own_with_retries(command).await? else {
         return Err(Refusal::new(Reason::Internal, "unexpected reply to a request for a block of a budget"));

@@ -103,7 +103,8 @@ impl BudgetBlocks {
         let mut blocks = self.0.lock();
         let block = blocks.entry(account.clone()).or_default();
         let kept = if block.terms == Some(terms) { block.remaining } else { 0 };
-        (block.terms, block.remaining) = (Some(terms), kept.saturating_add(items));
+        block.terms = Some(terms);
+        block.remaining = kept.saturating_add(items);
     }
 
     /// Drops the idle blocks of past periods, so that the number of blocks follows the state's table.
@@ -181,7 +182,8 @@ mod tests {
 
     #[test]
     fn items_are_valid_only_for_their_budget_and_period() {
-        let (blocks, lower) = (BudgetBlocks::default(), Budget { items: 99, ..BUDGET });
+        let blocks = BudgetBlocks::default();
+        let lower = Budget { items: 99, ..BUDGET };
         blocks.add(&account(1), (BUDGET, END), 10);
         let reserve = |budget, now| blocks.reserve(&[(account(1), budget)], 4, now);
         assert!(reserve(lower, NOW).is_none() && reserve(BUDGET, END).is_none());

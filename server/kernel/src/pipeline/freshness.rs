@@ -134,7 +134,8 @@ mod tests {
     }
 
     fn state_with_one_node() -> State {
-        let (peer_address, api_address) = ("127.0.0.1:1".into(), "127.0.0.1:2".into());
+        let peer_address = "127.0.0.1:1".into();
+        let api_address = "127.0.0.1:2".into();
         let init = ClusterCommand::Init(NewCluster {
             cluster: ClusterId([4; 16]),
             trust_domain: TrustDomain::parse("example.org").expect("valid name"),
@@ -156,8 +157,11 @@ mod tests {
 
     fn enroll_agent(state: &mut State, number: u128) -> Principal {
         let name = AgentName::parse(&format!("agent-{number}")).expect("valid name");
-        let (id, secret_hash, expires) = (TokenId(number.to_be_bytes()), [3; 32], START.after(Millis::from_hours(1)));
-        let (kind, spki) = (JoinKind::Agent(name.clone()), SpkiHash(crypto::hash::sha256(&id.0)));
+        let id = TokenId(number.to_be_bytes());
+        let secret_hash = [3; 32];
+        let expires = START.after(Millis::from_hours(1));
+        let kind = JoinKind::Agent(name.clone());
+        let spki = SpkiHash(crypto::hash::sha256(&id.0));
         let create = JoinTokenCommand::Create { id, secret_hash, kind, expires, allowed_namespaces: Vec::new() };
         apply(state, Principal::Operator(root()), Command::JoinToken(create));
         let redeem = AgentCommand::RedeemToken { token: id, secret_hash, spki, expires };

@@ -163,7 +163,8 @@ impl Operation {
         request: &[u8],
     ) -> Result<MessageStream<Vec<u8>>, Refusal> {
         let unsupported = || Refusal::new(Reason::Unimplemented, "this call cannot be relayed as a stream");
-        let (read_options, wait) = (ReadOptions::from_headers(headers), Default::default());
+        let read_options = ReadOptions::from_headers(headers);
+        let wait = Default::default();
         let context = RequestContext { credentials, read_options, trace_parent: None, wait };
         Ok(self.relayed_stream.ok_or_else(unsupported)?(node, context, request)?.await?.message)
     }
@@ -175,7 +176,8 @@ impl Operation {
         context: RequestContext,
         request: &[u8],
     ) -> Instrumented<ResponseFuture<'a, Vec<u8>>> {
-        let (span, trace) = (self.span(&context), self.start_trace(node, &context));
+        let span = self.span(&context);
+        let trace = self.start_trace(node, &context);
         // Decode the request at once, so that the front end can free its buffer.
         let call: Result<ResponseFuture<'a, Vec<u8>>, Refusal> =
             context.check_draining(node).and_then(|()| match self.handler {
@@ -204,7 +206,8 @@ impl Operation {
         request: &[u8],
         validates: bool,
     ) -> Result<Vec<u8>, Refusal> {
-        let (unsealed, caller) = (node.unsealed()?, Caller::hypothetical(principal, credentials));
+        let unsealed = node.unsealed()?;
+        let caller = Caller::hypothetical(principal, credentials);
         match (self.mutation, &self.handler) {
             (Some(decode), _) => execution::evaluate(node, &unsealed, decode(request)?, caller, validates).await,
             (None, Handler::Query(decode)) => query::evaluate(node, &unsealed, decode(request)?, caller).await,
@@ -221,13 +224,15 @@ impl Operation {
     ) -> Result<Response<MessageStream<Vec<u8>>>, Refusal> {
         let Handler::Streaming(handler) = self.handler else { return Err(wrong_kind()) };
         context.check_draining(node)?;
-        let (span, trace) = (self.span(&context), self.start_trace(node, &context));
+        let span = self.span(&context);
+        let trace = self.start_trace(node, &context);
         traced(trace, handler(node, context, requests)).instrument(span).await
     }
 
     /// Starts the request's OpenTelemetry span, if it is sampled.
     fn start_trace(&self, node: &Node, context: &RequestContext) -> Option<Span> {
-        let (front_end, source) = (context.credentials.front_end.as_str(), context.credentials.source);
+        let front_end = context.credentials.front_end.as_str();
+        let source = context.credentials.source;
         node.tracer.as_ref()?.start_request(self.name, front_end, source, context.trace_parent)
     }
 

@@ -119,7 +119,8 @@ impl PeerCertificates {
     /// Returns the SVID as the origin of an access token, and when it expires. This is slow: it finds the authority by
     /// verifying the chain against each one.
     pub(super) fn svid_origin(&self, state: &State, now: Time) -> Option<(TokenOrigin, Time)> {
-        let (leaf, trust_domain) = (self.chain.first()?, state.trust_domain()?);
+        let leaf = self.chain.first()?;
+        let trust_domain = state.trust_domain()?;
         let signer = state.authorities().find(|authority| {
             let roots = Bundles::new([Bundle::from_authorities(trust_domain.clone(), 0, [*authority])]);
             ca::verify_peer(&self.chain, &roots, now).is_ok()

@@ -47,8 +47,10 @@ pub(super) async fn admit(
             Tenant::Namespace(name) => Some(name.clone()),
             Tenant::Principal(_) => None,
         };
-        let (principal, source, overrides, cost) =
-            (&caller.principal, caller.source, &LimitValues::new(), Cost::default());
+        let principal = &caller.principal;
+        let source = caller.source;
+        let overrides = &LimitValues::new();
+        let cost = Cost::default();
         let call = Call { principal, action, source, namespace, overrides, is_denied: false, cost };
         node.rate_limits.rejections.count(&call, &Rejection { limit: LIMIT, refusal: refusal.clone() });
         node.metrics.record_rate_limited(LIMIT);
@@ -99,7 +101,8 @@ fn account(state: &StateView, caller: &Caller, namespace: Option<&NamespaceName>
 }
 
 fn check(unsealed: &UnsealedNode, account: &(NamespaceName, Tenant), debt_max: Duration) -> Result<(), Refusal> {
-    let (debt, (namespace, tenant)) = (unsealed.policies.time.debt(account), account);
+    let debt = unsealed.policies.time.debt(account);
+    let (namespace, tenant) = account;
     if debt <= debt_max {
         return Ok(());
     }

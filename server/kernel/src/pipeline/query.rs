@@ -292,7 +292,8 @@ pub(super) async fn evaluate(
     query: AnyQuery<Vec<u8>>,
     mut caller: Caller,
 ) -> Result<Vec<u8>, Refusal> {
-    let (state, denied_versions) = (unsealed.state(), &DeniedVersions::default());
+    let state = unsealed.state();
+    let denied_versions = &DeniedVersions::default();
     let target = &query.request.target(&state, &caller)?;
     unsealed.policies.compile(&state, target.containing_namespace()).await;
     authorize_query(unsealed, &state, &mut caller, &query, &Ok(target.clone()))?;

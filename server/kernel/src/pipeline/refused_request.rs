@@ -22,7 +22,8 @@ pub async fn record(
     reason: Reason,
     is_denied: bool,
 ) -> Result<(), Refusal> {
-    let (scope, _in_flight) = (AuditScope::new(node, Action::RefusedRequest), node.in_flight_requests.token());
+    let scope = AuditScope::new(node, Action::RefusedRequest);
+    let _in_flight = node.in_flight_requests.token();
     let unsealed = node.accept_request(scope.action)?;
     credentials.catch_up_with_bearer(node, &unsealed).await;
     let state = unsealed.state();

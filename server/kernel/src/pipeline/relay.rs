@@ -139,7 +139,8 @@ pub(super) async fn relay_stream(
     let unsealed = &node.accept_request(action).ok()?;
     let candidates = Some(candidate_nodes(unsealed)).filter(|candidates| !candidates.is_empty())?;
     let min_index = context.read_options.as_ref().ok()?.min_index;
-    let (credentials, scope) = (&context.credentials, AuditScope::new(node, action));
+    let credentials = &context.credentials;
+    let scope = AuditScope::new(node, action);
     credentials.catch_up_with_bearer(node, unsealed).await;
     authenticate(&unsealed.state(), credentials).ok()?;
     let attempts = candidates.into_iter().map(|peer| async move {
@@ -157,9 +158,11 @@ pub(super) async fn relay_stream(
     let interrupted = || Refusal::new(Reason::NodeNotReady, "the relayed stream was interrupted: call again");
     let to_refusal = move |error: Status| refusal(&error).unwrap_or_else(interrupted);
     // The stream ends with an error when this node stops, so that it does not look complete.
-    let (stop, closing) = (unsealed.stop.clone(), node.drain.closing.clone());
+    let stop = unsealed.stop.clone();
+    let closing = node.drain.closing.clone();
     let next = move |responses: Option<tonic::Streaming<ForwardResponse>>| {
-        let (stop, closing) = (stop.clone(), closing.clone());
+        let stop = stop.clone();
+        let closing = closing.clone();
         async move {
             let mut responses = responses?;
             let message = tokio::select! {
@@ -183,7 +186,8 @@ pub(super) async fn execute(
     credentials: &Credentials,
     options: Result<ReadOptions, Refusal>,
 ) -> Result<Vec<u8>, Refusal> {
-    let (has_side_effects, query) = (query.has_side_effects, query.request.into_query());
+    let has_side_effects = query.has_side_effects;
+    let query = query.request.into_query();
     if !has_side_effects {
         return query::execute(node, unsealed, query, credentials, options).await;
     }
@@ -200,7 +204,8 @@ async fn route(
     query: AnyRelayedQuery,
     context: &RequestContext,
 ) -> Result<Vec<u8>, Refusal> {
-    let (credentials, scope) = (&context.credentials, AuditScope::new(node, query.action));
+    let credentials = &context.credentials;
+    let scope = AuditScope::new(node, query.action);
     while !candidates.contains(&unsealed.node) {
         credentials.catch_up_with_bearer(node, unsealed).await;
         // Unauthenticated requests are never relayed.
@@ -299,7 +304,8 @@ mod tests {
     async fn simulate(
         nodes: &[(u64, Result<u32, Option<Reason>>)],
     ) -> (Option<Result<u32, Reason>>, Vec<usize>, Duration) {
-        let (order, started) = (Mutex::new(Vec::new()), Instant::now());
+        let order = Mutex::new(Vec::new());
+        let started = Instant::now();
         let attempts = nodes.iter().enumerate().map(|(index, (delay_ms, outcome))| {
             let order = &order;
             async move {

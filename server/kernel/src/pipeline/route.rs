@@ -31,7 +31,8 @@ impl Route {
     /// Creates a route from untrusted text. Each part that may be a secret becomes `*`.
     #[must_use]
     pub fn new(sent: &str) -> Self {
-        let (mut text, mut auth) = (String::with_capacity(sent.len()), None);
+        let mut text = String::with_capacity(sent.len());
+        let mut auth = None;
         for (position, piece) in sent.split_inclusive(SEPARATORS).enumerate() {
             let part = piece.trim_end_matches(SEPARATORS);
             let is_secret = SECRET_PREFIXES.iter().any(|prefix| part.starts_with(prefix))

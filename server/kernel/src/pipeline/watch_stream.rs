@@ -106,8 +106,9 @@ where
             }
         })
     });
+    let stopped = context.unsealed.stop.clone();
     // Draining ends the stream cleanly, so that the client moves to another node before this one stops.
-    let (stopped, drained) = (context.unsealed.stop.clone(), context.node.drain.token());
+    let drained = context.node.drain.token();
     Ok(batches.flatten().take_until(drained.cancelled_owned()).take_until(stopped.cancelled_owned()).boxed())
 }
 
@@ -163,7 +164,8 @@ impl Schedule {
 
     /// Reads the state, and schedules the next check.
     fn start_check<'a>(&mut self, unsealed: &'a UnsealedNode) -> WatchCheck<'a> {
-        let (wakers, now) = (unsealed.local::<StreamWakers>(), Instant::now());
+        let wakers = unsealed.local::<StreamWakers>();
+        let now = Instant::now();
         let (state, mut has_changed) = wakers.read(unsealed, self.agent.as_ref(), &mut self.wakes, &mut self.changes);
         let agents = || u32::try_from(wakers.agent_count()).unwrap_or(u32::MAX);
         has_changed |= now >= self.recheck_due;

@@ -140,7 +140,8 @@ pub(crate) fn close_all(ctx: &mut ApplyContext<'_>, copies: &[Head], cause: Clos
     let copy_of = |log| copies.iter().find(|head| head.log == log).copied().unwrap_or_else(|| Head::empty(log));
     let rows: Vec<_> = ctx.state.audit_log_table().iter().map(|(log, row)| (*log, row.clone())).collect();
     for (log, mut row) in rows {
-        (row.archive_start, row.archive_end) = (row.pruned.size(), row.pruned.size());
+        row.archive_start = row.pruned.size();
+        row.archive_end = row.pruned.size();
         let head = including_pruned(copy_of(log), &row);
         if let Some(closed) = row.closed.filter(|closed| head.size < closed.head.size) {
             let cause = if cause == CloseCause::Restored { cause } else { closed.cause };
@@ -165,7 +166,8 @@ fn including_pruned(head: Head, row: &AuditLog) -> Head {
 fn prune(ctx: &mut ApplyContext<'_>, log: LogName, start: &Frontier, cause: PruneCause) -> HandlerResult {
     let head = find_head(ctx.state, log)?;
     let row = ctx.state.audit_log(log);
-    let (first, end) = (row.pruned.size(), start.size());
+    let first = row.pruned.size();
+    let end = start.size();
     // Several nodes may propose the same range.
     if end <= first {
         return Ok(Reply::Done);
@@ -279,7 +281,8 @@ fn find_head(state: &State, log: LogName) -> Result<Head, Refusal> {
 fn gaps(log: LogName, row: &AuditLog) -> Vec<Gap> {
     let gap = |start, end, cause| Gap { log, start, end, cause };
     let pruned = row.pruned.size();
-    let (archive_start, archive_end) = (row.archive_start.min(pruned), row.archive_end.min(pruned));
+    let archive_start = row.archive_start.min(pruned);
+    let archive_end = row.archive_end.min(pruned);
     let mut gaps = vec![
         gap(0, archive_start, GapCause::Pruned),
         gap(archive_start, archive_end, GapCause::Archived),

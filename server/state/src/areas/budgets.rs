@@ -176,7 +176,8 @@ pub(crate) fn lease(ctx: &mut ApplyContext<'_>, node: NodeId, lease: &BudgetLeas
     let divisor = USAGE_BLOCK_DIVISOR.saturating_mul(ctx.state.node_table().len() as u64);
     let share = period.budget.items.saturating_sub(period.leased).checked_div(divisor).unwrap_or(0);
     // Blocks grow with use, so that a caller loses little if a node stops or the budget is lowered.
-    let (items, end) = (share.min(period.leased.max(FIRST_BLOCK_ITEMS)).max(lease.min_items), period.end());
+    let items = share.min(period.leased.max(FIRST_BLOCK_ITEMS)).max(lease.min_items);
+    let end = period.end();
     let leased = period.leased.saturating_add(items);
     ctx.state.put_budget_period(lease.account.clone(), BudgetPeriod { leased, ..period });
     Ok(Reply::Budget { items, end })

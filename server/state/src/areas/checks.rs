@@ -247,12 +247,15 @@ mod tests {
 
     /// Returns a state with the named keys, each with three versions.
     fn state_with_keys(keys: &[&str]) -> State {
-        let (mut state, namespace) = (State::new(), NamespaceName::default_namespace());
-        let (settings, secret) = (NamespaceSettings::default(), || WrappedMaterial::symmetric(vec![1; 81]));
+        let mut state = State::new();
+        let namespace = NamespaceName::default_namespace();
+        let settings = NamespaceSettings::default();
+        let secret = || WrappedMaterial::symmetric(vec![1; 81]);
         let floors = settings.min_periods();
         state.put_namespace(namespace.clone(), Namespace::new(KeyId([7; 16]), settings, vec![1], AT.now, AT.revision));
         for (number, name) in (1..).zip(keys) {
-            let (id, settings) = (KeyId([number; 16]), KeySettings::default());
+            let id = KeyId([number; 16]);
+            let settings = KeySettings::default();
             let result = Key::create(id, Algorithm::Aes256Gcm, settings, floors, secret(), AT);
             let (mut key, first) = result.expect("key is created");
             state.put_version((id, 1), first);
@@ -267,7 +270,8 @@ mod tests {
     }
 
     fn destroy_key(state: &mut State, name: &str) {
-        let (namespace, name) = (NamespaceName::default_namespace(), KeyName::parse(name).expect("valid name"));
+        let namespace = NamespaceName::default_namespace();
+        let name = KeyName::parse(name).expect("valid name");
         let mut key = state.key(&namespace, &name).expect("key exists").clone();
         key.destroy(AT);
         state.put_key(namespace, name, key);
@@ -329,7 +333,8 @@ mod tests {
             let input = WrappedMaterial { public: vec![2; public], ..WrappedMaterial::symmetric(vec![1; wrapped]) };
             material(algorithm, &input).map_err(|refusal| refusal.reason)
         };
-        let (secret, pair) = (Algorithm::HmacSha512, Algorithm::RsaPss4096Sha512);
+        let secret = Algorithm::HmacSha512;
+        let pair = Algorithm::RsaPss4096Sha512;
         for (algorithm, wrapped, public) in
             [(secret, 1, 0), (secret, MATERIAL_BYTES_MAX, 0), (pair, 2_424, 550), (Algorithm::MlDsa87, 103, 2_614)]
         {
@@ -350,7 +355,8 @@ mod tests {
 
     #[test]
     fn deadline_must_be_in_future_within_limit() {
-        let (now, max_ttl) = (Time(1_000_000), Millis(5_000));
+        let now = Time(1_000_000);
+        let max_ttl = Millis(5_000);
         let check = |expires| deadline("it", Time(expires), now, max_ttl).map_err(|refusal| refusal.reason);
         assert_eq!(check(1_000_000), Err(Reason::InvalidArgument));
         assert_eq!(check(1_000_001), Ok(()));

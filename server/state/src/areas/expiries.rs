@@ -103,7 +103,8 @@ impl Expiry {
     pub fn warnings(mut items: Vec<Self>, now: Time, may: impl Fn(Action) -> bool) -> Vec<String> {
         items.retain(|item| item.is_due(now));
         items.sort();
-        let (mut shown, mut counts) = (Vec::new(), Vec::new());
+        let mut shown = Vec::new();
+        let mut counts = Vec::new();
         for of_kind in items.chunk_by(|first, second| first.kind == second.kind) {
             let Some(kind) = of_kind.first().map(|item| item.kind) else { continue };
             let named = if may(kind.list_action()) { NAMED_MAX } else { 0 };
@@ -124,7 +125,8 @@ impl Expiry {
     /// Returns what the item is, and how to renew it.
     #[must_use]
     pub fn describe(&self, now: Time) -> (String, String) {
-        let (name, is_expired) = (&self.name, self.at <= now);
+        let name = &self.name;
+        let is_expired = self.at <= now;
         let replace = |command: &str| {
             let holder = name.rsplit('/').next().unwrap_or_default();
             let id = self.token.map(|id| id.to_string()).unwrap_or_default();
@@ -263,7 +265,8 @@ impl State {
         let api_root = self.api_tls().map(|tls| tls.active.not_after);
         add(ExpiryKind::ApiRoot, &"", api_root.filter(|at| *at < ca::API_ROOT_NOT_AFTER));
         items.extend(self.certificate_issuers().filter_map(|(name, row)| {
-            let (at, warn_from) = (row.active_chain()?.not_after(), self.certificate_issuer_renewal_time(name)?);
+            let at = row.active_chain()?.not_after();
+            let warn_from = self.certificate_issuer_renewal_time(name)?;
             Some(Expiry { warn_from, ..Expiry::new(ExpiryKind::CertificateIssuer, name.to_string(), at) })
         }));
         items
@@ -338,7 +341,8 @@ impl State {
             for (id, row) in rows {
                 // Vault's clients renew a periodic token long before the last tenth of its period.
                 let lead = row.period().map_or(CREDENTIAL_EXPIRY_WARNING, |period| Millis(period.0 / 10));
-                let (at, warn_from) = (row.expires(), row.expires().before(lead.min(CREDENTIAL_EXPIRY_WARNING)));
+                let at = row.expires();
+                let warn_from = row.expires().before(lead.min(CREDENTIAL_EXPIRY_WARNING));
                 let is_replaced = row.created < newest && warn_from <= newest;
                 let has_served = at.since(row.created) <= BOOTSTRAP_TTL_MAX
                     && kind == ExpiryKind::SecretId

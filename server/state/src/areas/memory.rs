@@ -14,7 +14,8 @@ impl State {
     /// Returns the estimated memory of a namespace's keys, entries, data subjects and budget counts, in bytes.
     #[must_use]
     pub fn namespace_memory(&self, namespace: &NamespaceName) -> u64 {
-        let (indexes, (active, erased)) = (self.indexes(), self.subject_counts(namespace));
+        let indexes = self.indexes();
+        let (active, erased) = self.subject_counts(namespace);
         let receipts = self.namespace(namespace).and_then(|row| indexes.subjects.receipt_counts.get(&row.id));
         let subjects = active.saturating_add(erased).saturating_add(receipts.copied().unwrap_or(0));
         let rows = indexes.key_memory.get(namespace).saturating_add(indexes.entry_memory.get(namespace));
@@ -30,11 +31,13 @@ impl State {
             let percent = used.saturating_mul(100).checked_div(bytes(max)).unwrap_or(100);
             format!("{subject} uses {percent}% of its memory quota of {max} MiB: raise it with `chancery {command}`")
         };
-        let (total, limit) = (self.total_memory(), self.limits().memory_mib);
+        let total = self.total_memory();
+        let limit = self.limits().memory_mib;
         let cluster = is_nearly_full(total, limit)
             .then(|| warning("the cluster", total, limit, "cluster limits set --max-memory SIZE"));
         let namespaces = self.undestroyed_namespaces().filter_map(|(name, _)| {
-            let (used, quota) = (self.namespace_memory(name), self.memory_quota_mib(name));
+            let used = self.namespace_memory(name);
+            let quota = self.memory_quota_mib(name);
             let command = || format!("namespace update {name} --max-memory SIZE");
             (used > 0 && is_nearly_full(used, quota))
                 .then(|| warning(&format!("namespace `{name}`"), used, quota, &command()))

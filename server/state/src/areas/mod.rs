@@ -166,7 +166,8 @@ impl Proposal {
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, proposal: &Proposal) -> HandlerResult {
     let command = &proposal.command;
     compromise::exposure::check_not_exposed(ctx.state, command)?;
-    let (before, time) = (creators::AccessTables::of(ctx.state), ctx.now);
+    let before = creators::AccessTables::of(ctx.state);
+    let time = ctx.now;
     let mut reply = identity::shared_agents::guard(ctx, command, |ctx| {
         pki::subordinates::guard(ctx, command, |ctx| run_handler(ctx, command))
     })?;
@@ -258,7 +259,8 @@ mod tests {
     /// A full disk must not keep an operator from canceling a destruction before its waiting period expires.
     #[test]
     fn protective_commands_are_accepted_on_full_disk() {
-        let (namespace, name) = (NamespaceName::default_namespace(), KeyName::parse("orders").expect("valid name"));
+        let namespace = NamespaceName::default_namespace();
+        let name = KeyName::parse("orders").expect("valid name");
         let update =
             |change| Command::Key(KeyCommand::Update { namespace: namespace.clone(), name: name.clone(), change });
         let limits = UsageLimits { uses: Some(5_000), bytes: None };

@@ -33,7 +33,9 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &MountCommand) -> Handl
             ctx.state.find_namespace(namespace)?;
             ctx.state.check_not_closed(namespace)?;
             let id = id.unwrap_or(ctx.revision);
-            let (namespace, kind, settings) = (namespace.clone(), kind.clone(), settings.clone());
+            let namespace = namespace.clone();
+            let kind = kind.clone();
+            let settings = settings.clone();
             (path, None, Some(Mount { id, namespace, kind, settings, created: ctx.now, revision: ctx.revision }))
         }
         MountCommand::Update { path, settings } => {
@@ -82,7 +84,8 @@ impl State {
 
     /// Returns the names of the keys in a mount, without the mount's path, in order.
     pub fn vault_names(&self, mount: &Mount) -> impl Iterator<Item = &str> {
-        let (id, first) = (mount.id, VaultName { mount: mount.id, path: String::new() });
+        let id = mount.id;
+        let first = VaultName { mount: mount.id, path: String::new() };
         let names = self.indexes().vault_names.range((Bound::Included(first), Bound::Unbounded));
         names.take_while(move |(name, _)| name.mount == id).map(|(name, _)| name.key_name())
     }

@@ -175,7 +175,8 @@ pub(crate) fn defer_primary(ctx: &mut ApplyContext<'_>, key: &mut Key) {
 
 /// Starts or drops the protected index after a change to the nodes.
 pub(crate) fn reconcile_index(ctx: &mut ApplyContext<'_>) {
-    let (protection, is_needed) = (ctx.state.protection(), ctx.state.has_destination() || ctx.state.sites().len() > 1);
+    let protection = ctx.state.protection();
+    let is_needed = ctx.state.has_destination() || ctx.state.sites().len() > 1;
     if is_needed != protection.index.is_some() {
         ctx.audit_flag_change("protected", !is_needed, is_needed);
         ctx.state.put_protection(Protection { index: is_needed.then_some(ctx.revision), ..protection });
@@ -233,7 +234,8 @@ fn make_primary(ctx: &mut ApplyContext<'_>, id: KeyId, version: u32) {
         return;
     };
     if version > key.primary && matches!(row.state, VersionState::Enabled | VersionState::Disabled) {
-        let (namespace, name) = (namespace.clone(), name.clone());
+        let namespace = namespace.clone();
+        let name = name.clone();
         let key = Key { primary: version, revision: ctx.revision, ..key.clone() };
         ctx.state.put_key(namespace, name, key);
     }

@@ -105,14 +105,17 @@ impl State {
         approval: Revision,
         steps: &[PlannedCommand],
     ) -> Result<CommandResult, Refusal> {
-        let (leader_time, is_deployer) = (self.time().max(proposal.at), steps.iter().all(|step| step.is_deployer));
+        let leader_time = self.time().max(proposal.at);
+        let is_deployer = steps.iter().all(|step| step.is_deployer);
         let row = self.approved_plan(approval, &proposal.actor, is_deployer, leader_time)?;
         if row.step_count.saturating_sub(row.completed) as usize != steps.len() {
             return Err(Refusal::new(Reason::Conflict, "another call has executed a step of the plan: try again"));
         }
         let matches = Matches::approved(self, (approval, row), &proposal.actor, leader_time);
         let last_real = Revision(self.index().saturating_sub(1));
-        let (mut copy, mut effects, mut step_records) = (self.clone(), Vec::new(), Vec::new());
+        let mut copy = self.clone();
+        let mut effects = Vec::new();
+        let mut step_records = Vec::new();
         for (index, step) in (row.completed..).zip(proposal.steps()) {
             let description = areas::describe(&step.command);
             check_actor(&step, description.actor)?;

@@ -43,7 +43,8 @@ impl State {
     /// Runs a command's handler as the entry after the last one, and returns whether it had effects outside the state.
     /// Preconditions and approvals are not checked, so call this only on a copy of the state.
     pub(super) fn run_unchecked(&mut self, proposal: &Proposal, leader_time: Time) -> Result<bool, Refusal> {
-        let (index, awaited) = (self.index().saturating_add(1), self.protection().awaited);
+        let index = self.index().saturating_add(1);
+        let awaited = self.protection().awaited;
         self.progress_mut().index = index;
         let mut ctx = ApplyContext {
             now: self.time(),
@@ -79,7 +80,8 @@ pub(crate) fn check(
     let Proposal { actor, origin, command, .. } = proposal;
     // Without a request there is nothing an approver could have signed, so use a hash that matches no approval.
     let request_hash = proposal.request.map_or([0; 32], |request| request.body_hash);
-    let (mut matches, mut refusal) = (Matches::default(), None);
+    let mut matches = Matches::default();
+    let mut refusal = None;
     for (id, row) in state.approvals_at_step(actor, origin.is_deployer, request_hash, leader_time) {
         let void = check_not_void(state, (id, row), row.completed, command, Revision(state.index())).err();
         if void.is_none() {
@@ -170,7 +172,10 @@ pub(super) fn target_version(state: &State, command: &Command) -> u64 {
         // A rotation changes a key's revision, but not what an update does, so hash everything else.
         Command::Key(KeyCommand::Update { namespace, name, .. }) => state.key(namespace, name).map_or(0, |key| {
             let rotation = key.rotation.as_ref().map(|rotation| (rotation.period, key.is_rotation_paused()));
-            let (primary, last_version, version_count, revision) = (0, 0, 0, Revision::NONE);
+            let primary = 0;
+            let last_version = 0;
+            let version_count = 0;
+            let revision = Revision::NONE;
             let key = kms::Key { rotation: None, primary, last_version, version_count, revision, ..key.clone() };
             hash_number(&(key, rotation))
         }),

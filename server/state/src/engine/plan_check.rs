@@ -32,7 +32,9 @@ impl PlanCheck {
         let candidates = state.approval_table().iter().filter(|(_, row)| {
             row.step_count.saturating_sub(row.completed) as usize == step_count && is_pending(state, row, leader_time)
         });
-        let (matches, steps, commands) = (candidates.map(|(id, _)| (*id, false)).collect(), Vec::new(), Vec::new());
+        let matches = candidates.map(|(id, _)| (*id, false)).collect();
+        let steps = Vec::new();
+        let commands = Vec::new();
         Self { state: state.clone(), steps, commands, requires_approval: false, matches, real: state.clone() }
     }
 
@@ -43,7 +45,8 @@ impl PlanCheck {
     pub fn run(&mut self, action: Action, request: Vec<u8>, proposal: &Proposal) -> Result<(), Refusal> {
         let Self { state, steps, real, .. } = self;
         let last_real = Revision(real.index());
-        let (command, leader_time) = (&proposal.command, state.time().max(proposal.at));
+        let command = &proposal.command;
+        let leader_time = state.time().max(proposal.at);
         let position = u32::try_from(steps.len()).unwrap_or(u32::MAX);
         self.matches.retain_mut(|(id, is_void)| {
             let Some(row) = state.approval(*id) else { return false };

@@ -13,7 +13,9 @@ impl State {
     /// Returns a description of the first mismatch.
     pub fn check(&self) -> Result<(), String> {
         for table in self.tables() {
-            let (number, stored, actual) = (table.number(), *table.stored_sum(), table.recompute_sum());
+            let number = table.number();
+            let stored = *table.stored_sum();
+            let actual = table.recompute_sum();
             if stored != actual {
                 return Err(format!("hash mismatch in table {number}: stored {stored:?}, recomputed {actual:?}"));
             }

@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn sum_is_order_independent_and_reversible() {
-        let (mut left, mut right) = (RowSum::default(), RowSum::default());
+        let mut left = RowSum::default();
+        let mut right = RowSum::default();
         for n in 0..200u32 {
             left.add(1, &n, &"row");
             right.add(1, &(199 - n), &"row");

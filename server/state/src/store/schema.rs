@@ -292,9 +292,11 @@ tables! {
 }
 
 const _: () = {
-    let (mut previous, mut rest) = (0, TABLE_NUMBERS);
+    let mut previous = 0;
+    let mut rest = TABLE_NUMBERS;
     while let [number, later @ ..] = rest {
         assert!(*number > previous && *number != PROGRESS, "table numbers must be unique and ascending");
-        (previous, rest) = (*number, later);
+        previous = *number;
+        rest = later;
     }
 };

@@ -140,7 +140,9 @@ fn encode_table(table: &dyn AnyTable) -> impl Iterator<Item = Vec<u8>> {
 /// Reads all rows, and returns the state and the row count. The decoders take turns, and this thread inserts the rows
 /// in their original order. Rows of the retired table are only added to `skipped`.
 fn read_rows(reader: &mut dyn Read, decoders: &[Decoder], skipped: &mut RowSum) -> Result<(State, u64), SnapshotError> {
-    let (mut state, mut rows, mut pending) = (State::new(), 0_u64, VecDeque::new());
+    let mut state = State::new();
+    let mut rows = 0_u64;
+    let mut pending = VecDeque::new();
     for (batches, results) in decoders.iter().cycle() {
         let (mut batch, is_last) = read_batch(reader)?;
         rows = rows.saturating_add(batch.len() as u64);
@@ -162,7 +164,8 @@ fn read_rows(reader: &mut dyn Read, decoders: &[Decoder], skipped: &mut RowSum) 
 
 /// Reads about one buffer of rows. Also returns whether they are the last.
 fn read_batch(reader: &mut dyn Read) -> Result<(Vec<Vec<u8>>, bool), SnapshotError> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     while bytes < BUFFER_BYTES {
         let mut row = match u32::from_be_bytes(read_array(reader)?) {
             END => return Ok((batch, true)),
@@ -178,7 +181,8 @@ fn read_batch(reader: &mut dyn Read) -> Result<(Vec<Vec<u8>>, bool), SnapshotErr
 
 /// Starts a thread that runs until the result is dropped.
 fn spawn_decoder<'scope>(scope: &'scope thread::Scope<'scope, '_>) -> io::Result<Decoder> {
-    let ((batches, inputs), (outputs, results)) = (mpsc::channel::<Vec<Vec<u8>>>(), mpsc::channel());
+    let (batches, inputs) = mpsc::channel::<Vec<Vec<u8>>>();
+    let (outputs, results) = mpsc::channel();
     thread::Builder::new().name("snapshot-rows".to_owned()).spawn_scoped(scope, move || {
         for batch in inputs {
             let _ = outputs.send(batch.iter().map(|row| decode_any_row(row)).collect());

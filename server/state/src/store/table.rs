@@ -307,9 +307,11 @@ mod tests {
 
     /// Applies the writes to a table and to a `BTreeMap`, and compares them after each one.
     fn check<S: StoredKey<u8>>(writes: &[(u8, Option<u32>)]) {
-        let (mut table, mut model) = (Table::<u8, u32, S>::new(11), BTreeMap::new());
+        let mut table = Table::<u8, u32, S>::new(11);
+        let mut model = BTreeMap::new();
         for &(key, row) in writes {
-            let (older, older_model) = (table.clone(), model.clone());
+            let older = table.clone();
+            let older_model = model.clone();
             let (old, expected) = match row {
                 Some(row) => (table.put(key, row), model.insert(key, row)),
                 None => (table.remove(&key), model.remove(&key)),

@@ -87,7 +87,8 @@ impl State {
         let row_key = (namespace.clone(), name.clone());
         let Some(mut key) = self.key_table.get(&row_key).cloned() else { return };
         key.destroy(at);
-        let (id, bytes) = (key.id, key_bytes(&key));
+        let id = key.id;
+        let bytes = key_bytes(&key);
         self.put_key(namespace.clone(), name.clone(), key);
         self.indexes.key_memory.replace(namespace, bytes, 0);
         self.key_table.remove(&row_key);
@@ -110,7 +111,8 @@ impl State {
     }
 
     pub(crate) fn put_version(&mut self, key: VersionKey, row: kms::KeyVersion) {
-        let (scheduled, is_undestroyed) = (row.scheduled_destruction(), row.state != kms::VersionState::Destroyed);
+        let scheduled = row.scheduled_destruction();
+        let is_undestroyed = row.state != kms::VersionState::Destroyed;
         let old = self.version_table.put(key, row);
         self.indexes.update_version(key, old.and_then(|old| old.scheduled_destruction()), scheduled, is_undestroyed);
     }

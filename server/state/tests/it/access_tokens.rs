@@ -41,7 +41,8 @@ fn cluster_with_provider() -> Cluster {
 }
 
 fn execute_as(cluster: &mut Cluster, actor: &str, command: AccessTokenCommand) -> Result<Reply, Reason> {
-    let (actor, command) = (Principal::parse(actor).expect("valid principal"), Command::AccessToken(command));
+    let actor = Principal::parse(actor).expect("valid principal");
+    let command = Command::AccessToken(command);
     cluster.execute_as(actor, command).reply.map_err(|refusal| refusal.reason)
 }
 
@@ -63,7 +64,8 @@ fn rejection(cluster: &Cluster, id: u8, now: Time) -> Option<&'static str> {
 #[test]
 fn logout_ends_created_tokens_and_keeps_the_id_token_used() {
     let mut cluster = cluster_with_provider();
-    let (id, revision) = (TokenId([1; 16]), cluster.state.global_revision());
+    let id = TokenId([1; 16]);
+    let revision = cluster.state.global_revision();
     assert_eq!(create(&mut cluster, ALICE, 1, TokenOrigin::IdToken), Ok(()));
     assert_eq!(create(&mut cluster, ALICE, 2, TokenOrigin::Login(id)), Ok(()));
     assert_eq!(create(&mut cluster, ALICE, 3, TokenOrigin::Login(TokenId([2; 16]))), Err(Reason::TokenRejected));
@@ -182,7 +184,8 @@ fn provider_changes_end_the_logins_that_they_affect() {
 fn operator_token_depends_on_its_key() {
     let mut cluster = Cluster::initialized();
     let name = || OperatorName::parse("ann").expect("valid name");
-    let (spki, expires) = (SpkiHash([8; 32]), INIT_TIME.after(Millis::from_days(1)));
+    let spki = SpkiHash([8; 32]);
+    let expires = INIT_TIME.after(Millis::from_days(1));
     cluster.execute(OperatorCommand::Enroll { name: name(), spki, expires }).expect("enrolls");
     assert_eq!(create(&mut cluster, "operators/root", 1, TokenOrigin::Key(spki)), Err(Reason::TokenRejected));
     assert_eq!(create(&mut cluster, "operators/ann", 1, TokenOrigin::Key(spki)), Ok(()));
@@ -203,14 +206,16 @@ fn workload_token_ends_with_its_svid() {
     // A taint leaves an authority in the bundle only if it has been active.
     let activate = Command::Authority(AuthorityCommand::Advance { authority, step: AuthorityStep::Activate });
     base.propose(proposal(Principal::Node(NodeId(1)), activate)).reply.expect("activates");
-    let (namespace, entry) = (NamespaceName::default_namespace(), EntryName::parse("api").expect("valid name"));
+    let namespace = NamespaceName::default_namespace();
+    let entry = EntryName::parse("api").expect("valid name");
     let body = entry_body("/ns/default/api", ca::Parent::AnyAgent);
     base.execute(EntryCommand::Create { namespace: namespace.clone(), name: entry.clone(), body }).expect("registers");
     let serial = svid_serial(&base, 1);
     let origin = TokenOrigin::Svid { serial: Some(serial), authority };
     assert_eq!(create(&mut base, API, 1, origin.clone()), Ok(()));
 
-    let (name, waiting_period) = (NamespaceName::default_namespace(), Some(Millis::from_days(30)));
+    let name = NamespaceName::default_namespace();
+    let waiting_period = Some(Millis::from_days(30));
     let close = Command::Namespace(NamespaceCommand::Destroy { name, waiting_period, urgent: false, force: false });
     for (command, expected) in [
         (revocation_command("spiffe://example.org/ns/default/web", RevocationAction::Revoke), None),

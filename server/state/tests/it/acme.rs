@@ -42,14 +42,18 @@ fn propose(cluster: &mut Cluster, actor: Principal, command: AcmeCommand) -> Out
 }
 
 fn register(cluster: &mut Cluster, number: u8, key_number: u8) -> Outcome {
-    let (id, key, binding, contacts) = (account(number), key(key_number), Some(BINDING), Vec::new());
+    let id = account(number);
+    let key = key(key_number);
+    let binding = Some(BINDING);
+    let contacts = Vec::new();
     let command = AcmeCommand::CreateAccount { namespace: pay(), profile: web(), id, key, binding, contacts };
     propose(cluster, Principal::AcmeAccount(pay(), id), command)
 }
 
 /// Sends a request of the account `number`, signed with the key of the same number.
 fn send(cluster: &mut Cluster, number: u8, change: AcmeChange) -> Outcome {
-    let (account, signer) = (account(number), key(number).thumbprint());
+    let account = account(number);
+    let signer = key(number).thumbprint();
     let command = AcmeCommand::Signed { namespace: pay(), account, signer, change };
     propose(cluster, Principal::AcmeAccount(pay(), account), command)
 }
@@ -235,9 +239,12 @@ fn accounts_and_namespaces_leave_room_for_the_orders_of_others() {
     };
     // Lets one account order until it is refused, and returns how many names it has ordered.
     let fill = |cluster: &mut Cluster, tenant: u8, number: u8| {
-        let (namespace, id) = (ns(&format!("n{tenant}")), account(number));
+        let namespace = ns(&format!("n{tenant}"));
+        let id = account(number);
         let actor = Principal::AcmeAccount(namespace.clone(), id);
-        let (profile, binding, contacts) = (web(), Some(BINDING), Vec::new());
+        let profile = web();
+        let binding = Some(BINDING);
+        let contacts = Vec::new();
         let create = AcmeCommand::CreateAccount {
             namespace: namespace.clone(),
             profile,
@@ -258,7 +265,8 @@ fn accounts_and_namespaces_leave_room_for_the_orders_of_others() {
     };
     let mut cluster = crate::pki::cluster();
     for tenant in 0..12 {
-        let (name, suffix) = (format!("n{tenant}"), "example.org");
+        let name = format!("n{tenant}");
+        let suffix = "example.org";
         cluster.execute(create_namespace(&name, 20 + tenant, suffix)).expect("created");
         let dns_suffixes = vec![DnsName::parse(suffix).expect("valid name")];
         let spec = Box::new(Profile { dns_suffixes, acme: true, ..Profile::default() });

@@ -21,13 +21,17 @@ fn ns() -> NamespaceName {
 /// Returns a cluster with a key that has two versions.
 fn cluster_with_key() -> Cluster {
     let mut cluster = Cluster::initialized();
-    let (settings, algorithm) = (KeySettings::default(), kms::Algorithm::Aes256Gcm);
+    let settings = KeySettings::default();
+    let algorithm = kms::Algorithm::Aes256Gcm;
     let material = WrappedMaterial::symmetric(vec![0x91; 81]);
-    let (namespace, name) = (ns(), orders());
+    let namespace = ns();
+    let name = orders();
     cluster
         .execute(KeyCommand::Create { namespace, name, id: ID, algorithm, settings, material: material.clone() })
         .expect("create key");
-    let (namespace, name, cause) = (ns(), orders(), RotationCause::Operator);
+    let namespace = ns();
+    let name = orders();
+    let cause = RotationCause::Operator;
     cluster
         .execute(KeyCommand::AddVersion { namespace, name, expected_last_version: 1, cause, material })
         .expect("add second version");
@@ -55,7 +59,9 @@ fn one_decryption(at: Time) -> (u32, VersionActivity) {
 }
 
 fn disable_and_destroy(cluster: &mut Cluster, force: bool) -> Result<Reply, Refusal> {
-    let (namespace, name, version) = (ns(), orders(), Some(1));
+    let namespace = ns();
+    let name = orders();
+    let version = Some(1);
     cluster.execute(KeyCommand::SetEnabled { namespace, name, version, enabled: false }).expect("disables");
     cluster.execute(KeyCommand::Destroy { namespace: ns(), name: orders(), version, urgent: false, force })
 }
@@ -99,7 +105,8 @@ fn retiring_recently_used_version_requires_force() {
         // This report causes a pending clock jump. Idle time is still measured against the new cluster time.
         let later = INIT_TIME.after(Millis::from_days(6));
         report_audit_size(&mut cluster, later, 1);
-        let (raised, destroyed) = (raise_min_version(&mut cluster, force), disable_and_destroy(&mut cluster, force));
+        let raised = raise_min_version(&mut cluster, force);
+        let destroyed = disable_and_destroy(&mut cluster, force);
         if force {
             raised.and(destroyed).expect("force should override recent use");
             continue;
@@ -154,7 +161,8 @@ fn destroying_key_requires_all_versions_idle() {
     let later = INIT_TIME.after(Millis::from_days(9));
     report_audit_size(&mut cluster, later, 1);
     count_uses(&mut cluster, 0, 1, &[]).expect("counted");
-    let (cause, material) = (RotationCause::Operator, WrappedMaterial::symmetric(vec![0x91; 81]));
+    let cause = RotationCause::Operator;
+    let material = WrappedMaterial::symmetric(vec![0x91; 81]);
     let rotate = Command::Key(KeyCommand::AddVersion {
         namespace: ns(),
         name: orders(),
@@ -164,7 +172,9 @@ fn destroying_key_requires_all_versions_idle() {
     });
     cluster.execute(rotate).expect("add third version");
     report_audit_size(&mut cluster, later.after(Millis::from_secs(60)), 2);
-    let (namespace, name, version) = (ns(), orders(), None);
+    let namespace = ns();
+    let name = orders();
+    let version = None;
     cluster.execute(KeyCommand::SetEnabled { namespace, name, version, enabled: false }).expect("disables");
     let destroy =
         |force| Command::Key(KeyCommand::Destroy { namespace: ns(), name: orders(), version, urgent: false, force });
@@ -213,14 +223,19 @@ fn destroying_recently_used_namespace_requires_force() {
 #[test]
 fn namespace_last_use_survives_key_removal() {
     let mut cluster = cluster_with_key();
-    let (algorithm, material) = (kms::Algorithm::Aes256Gcm, WrappedMaterial::symmetric(vec![0x92; 81]));
-    let (name, settings) = (KeyName::parse("letters").expect("valid name"), KeySettings::default());
+    let algorithm = kms::Algorithm::Aes256Gcm;
+    let material = WrappedMaterial::symmetric(vec![0x92; 81]);
+    let name = KeyName::parse("letters").expect("valid name");
+    let settings = KeySettings::default();
     let other =
         Command::Key(KeyCommand::Create { namespace: ns(), name, id: KeyId([9; 16]), algorithm, settings, material });
     cluster.execute(other).expect("create second key");
-    let (namespace, name, version) = (ns(), orders(), None);
+    let namespace = ns();
+    let name = orders();
+    let version = None;
     cluster.execute(KeyCommand::SetEnabled { namespace, name, version, enabled: false }).expect("disables");
-    let (namespace, name) = (ns(), orders());
+    let namespace = ns();
+    let name = orders();
     cluster.execute(KeyCommand::Destroy { namespace, name, version, urgent: false, force: false }).expect("scheduled");
     let execute_destruction = |cluster: &mut Cluster| {
         let command = Command::Key(KeyCommand::ExecuteDestruction { namespace: ns(), name: orders(), version });

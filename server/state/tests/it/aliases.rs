@@ -162,7 +162,8 @@ fn alias_limit_is_per_namespace() {
     let refusal = cluster.execute(create("default", "more", "blue")).expect_err("alias limit exceeded");
     assert_eq!(refusal.reason, Reason::LimitExceeded);
     cluster.execute(create("pay", "more", "blue")).expect("other namespaces are unaffected");
-    let (namespace, name) = (ns("default"), AliasName::parse("a0").expect("valid name"));
+    let namespace = ns("default");
+    let name = AliasName::parse("a0").expect("valid name");
     cluster.execute(AliasCommand::Delete { namespace, name }).expect("deleted");
     cluster.execute(create("default", "more", "blue")).expect("below the limit again");
     cluster.state.check().expect("consistent");

@@ -43,7 +43,8 @@ impl ApprovalFixture {
         for name in ["alice", "bob"] {
             let signer = P256Signer::generate();
             fixture.enroll(name, &signer).expect("enrolled");
-            let (principal, scope) = (Principal::Operator(operator_name(name)), Scope::Cluster);
+            let principal = Principal::Operator(operator_name(name));
+            let scope = Scope::Cluster;
             fixture
                 .cluster
                 .execute(RoleCommand::Grant(Binding { principal, role: Role::Admin, scope }))
@@ -66,11 +67,13 @@ impl ApprovalFixture {
 
     /// Executes `command` as the first operator, with as many signatures as the rules require.
     pub(crate) fn execute_approved(&mut self, command: impl Into<Command>) -> Result<Reply, Refusal> {
-        let (command, required): (Command, _) = (command.into(), self.cluster.state.required_approvals());
+        let command: Command = command.into();
+        let required = self.cluster.state.required_approvals();
         if required == 0 {
             return self.cluster.execute(command);
         }
-        let (action, request) = (command.action_and_resource().0, self.cluster.index.to_be_bytes());
+        let action = command.action_and_resource().0;
+        let request = self.cluster.index.to_be_bytes();
         let approval_id = self.request_approval(action, &request);
         for (name, _) in ["bob", "alice"].into_iter().zip(0..required) {
             self.approve(name, approval_id)?;
@@ -111,7 +114,8 @@ impl ApprovalFixture {
         let change = self.cluster.state.approval(approval).map_or([0; 32], state::rows::PendingChange::signed_hash);
         let cluster = self.cluster.state.cluster().expect("formed").id;
         let signer = self.signers.get(name).expect("known admin");
-        let (spki, signature) = (signer.spki_der(), signer.sign(&signed_bytes(cluster, approval, &change)));
+        let spki = signer.spki_der();
+        let signature = signer.sign(&signed_bytes(cluster, approval, &change));
         self.approve_as(name, Command::Approval(ApprovalCommand::Approve { approval, spki, signature }))
     }
 
@@ -199,12 +203,13 @@ fn two_approvals_authorize_one_change_once() {
 #[test]
 fn wall_clocks_that_are_ahead_end_approvals_but_allow_new_ones() {
     let mut fixture = ApprovalFixture::with_threshold(1);
-    let (time, epoch) = (fixture.cluster.state.time(), fixture.cluster.state.time_epoch());
+    let time = fixture.cluster.state.time();
+    let epoch = fixture.cluster.state.time_epoch();
     let pause_after_approval = |fixture: &mut ApprovalFixture, clock: Time| {
         let approval_id = fixture.request_approval(DESTROY, b"default");
         fixture.approve("alice", approval_id).expect("approves");
-        let (steady, report) =
-            (Some(state::SteadyTime { time, epoch, is_lower_bound: false }), node_report(types::NodeId(1), clock));
+        let steady = Some(state::SteadyTime { time, epoch, is_lower_bound: false });
+        let report = node_report(types::NodeId(1), clock);
         fixture.cluster.send_report(state::NodeReport { steady, ..report }).reply.expect("reports");
         refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default")))
     };
@@ -260,7 +265,8 @@ fn guarded_changes() -> [GuardedChange; 5] {
 }
 
 fn raise_minimums(fixture: &mut ApprovalFixture) {
-    let (name, settings) = (NamespaceName::default_namespace(), NamespaceSettings::default());
+    let name = NamespaceName::default_namespace();
+    let settings = NamespaceSettings::default();
     fixture.execute_approved(NamespaceCommand::Update { name, settings }).expect("raises");
 }
 
@@ -316,7 +322,8 @@ fn approval_requires_signature_of_current_admin() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let approval_id = fixture.request_approval(DESTROY, b"default");
     let signer = P256Signer::generate();
-    let (spki, signature) = (signer.spki_der(), signer.sign(b"anything"));
+    let spki = signer.spki_der();
+    let signature = signer.sign(b"anything");
     let with_wrong_key = Command::Approval(ApprovalCommand::Approve {
         approval: approval_id,
         spki: spki.clone(),
@@ -346,7 +353,8 @@ fn approval_requires_signature_of_current_admin() {
     // An admin cannot create additional approvers without approval.
     let mallory = P256Signer::generate();
     fixture.enroll("mallory", &mallory).expect("enroll operator without a role");
-    let (principal, scope) = (Principal::Operator(operator_name("mallory")), Scope::Cluster);
+    let principal = Principal::Operator(operator_name("mallory"));
+    let scope = Scope::Cluster;
     let grant = fixture.cluster.execute(RoleCommand::Grant(Binding { principal, role: Role::Admin, scope }));
     assert_eq!(refusal_reason(grant), Some(Reason::ApprovalRequired));
     let later = fixture.cluster.state.time().after(Millis::from_days(31));
@@ -369,7 +377,8 @@ fn one_recovery_restores_a_quorum_of_admins_and_no_more() {
     cluster.advance_to(now);
     let is_due = |item: &state::Expiry| item.kind == state::ExpiryKind::LastAdmin && item.is_due(now);
     assert!(cluster.state.expiries(now).iter().any(is_due), "the warning outlasts the last admin");
-    let (rescue, expires) = (operator_name("rescue"), now.after(Millis::from_days(90)));
+    let rescue = operator_name("rescue");
+    let expires = now.after(Millis::from_days(90));
     let seal_proof =
         state::SealProof { node: types::NodeId(1), slot: 0, kind: state::SealKind::File, description: String::new() };
     let command =
@@ -377,12 +386,14 @@ fn one_recovery_restores_a_quorum_of_admins_and_no_more() {
     let request = Some(IdempotencyKey { id: request_id(now, 1), body_hash: [1; 32] });
     cluster.propose(Proposal { request, ..proposal(Principal::Seal, command.into()) }).reply.expect("recovers");
     let revive = |cluster: &mut Cluster, actor: &OperatorName, name: &str| {
-        let (name, actor) = (operator_name(name), Principal::Operator(actor.clone()));
+        let name = operator_name(name);
+        let actor = Principal::Operator(actor.clone());
         let spki = cluster.state.operator(&name).expect("an expired admin").spki;
         refusal_reason(cluster.execute_as(actor, OperatorCommand::Enroll { name, spki, expires }).reply)
     };
     let enroll_new = |cluster: &mut Cluster, byte: u8| {
-        let (name, spki) = (operator_name(&format!("new-{byte}")), SpkiHash([byte; 32]));
+        let name = operator_name(&format!("new-{byte}"));
+        let spki = SpkiHash([byte; 32]);
         let actor = Principal::Operator(rescue.clone());
         refusal_reason(cluster.execute_as(actor, OperatorCommand::Enroll { name, spki, expires }).reply)
     };
@@ -412,7 +423,8 @@ fn single_admin_cannot_create_another_admin() {
     assert_eq!(refusal_reason(fixture.cluster.execute(token(agent))), Some(Reason::ApprovalRequired));
 
     // A role grant is approved, and then the grantee's name is enrolled with a different key.
-    let (carol, mallory) = (P256Signer::generate(), P256Signer::generate());
+    let carol = P256Signer::generate();
+    let mallory = P256Signer::generate();
     fixture.enroll("carol", &carol).expect("enrolled");
     let binding =
         Binding { principal: Principal::Operator(operator_name("carol")), role: Role::Admin, scope: Scope::Cluster };
@@ -434,7 +446,8 @@ fn single_admin_cannot_create_another_admin() {
 #[test]
 fn cluster_policies_and_groups_need_approval() {
     let mut fixture = ApprovalFixture::with_threshold(1);
-    let (grant, expires) = (binding("groups/sre admin cluster"), fixture.cluster.state.time().after(Millis(60_000)));
+    let grant = binding("groups/sre admin cluster");
+    let expires = fixture.cluster.state.time().after(Millis(60_000));
     let changes: [(Action, Command); 5] = [
         (Action::ApplyPolicies, apply_policies(Some("default"), &[("a", "text")], &[])),
         (Action::ApplyPolicies, apply_policies(None, &[("a", "text")], &[])),
@@ -516,9 +529,8 @@ fn size_of_pending_approvals_is_limited() {
 #[test]
 fn repeated_suspension_needs_approval_during_cooldown() {
     let mut fixture = ApprovalFixture::with_threshold(1);
-    let (alice, suspend) = (Principal::Operator(operator_name("alice")), || {
-        Command::Operator(OperatorCommand::Suspend { name: operator_name("alice") })
-    });
+    let alice = Principal::Operator(operator_name("alice"));
+    let suspend = || Command::Operator(OperatorCommand::Suspend { name: operator_name("alice") });
     let start = fixture.cluster.state.time();
     let renew = Command::Operator(OperatorCommand::Renew {
         name: operator_name("alice"),
@@ -565,7 +577,8 @@ fn setting_rules_invalidates_node_join_tokens() {
     let rules = |required| Command::Approval(ApprovalCommand::SetRules { required });
     fixture.send(Action::SetApprovalRules, b"off", rules(0)).expect("should succeed");
     let expires = fixture.cluster.state.time().after(Millis::from_hours(1));
-    let (id, secret_hash) = (TokenId([1; 16]), [1; 32]);
+    let id = TokenId([1; 16]);
+    let secret_hash = [1; 32];
     fixture.cluster.execute(join_token(1, JoinKind::Node, expires)).expect("created");
     fixture.cluster.execute(rules(1)).expect("set");
     let info = node_info(SpkiHash([9; 32]));
@@ -608,10 +621,8 @@ fn export_consumes_approval_exactly_once() {
     assert!(fixture.cluster.state.approval(approval_id).is_some(), "approval should not be consumed");
 
     // Two concurrent requests are authorized against the same state.
-    let (first, second) = (
-        fixture.build_proposal(1, EXPORT, b"for us", consume_for_export(approval_id)),
-        fixture.build_proposal(2, EXPORT, b"for us", consume_for_export(approval_id)),
-    );
+    let first = fixture.build_proposal(1, EXPORT, b"for us", consume_for_export(approval_id));
+    let second = fixture.build_proposal(2, EXPORT, b"for us", consume_for_export(approval_id));
     assert_eq!(fixture.cluster.propose(first.clone()).reply, Ok(Reply::Approval(approval_id)));
     assert_eq!(fixture.cluster.state.approval(approval_id), None, "approval should be consumed");
     assert_eq!(
@@ -726,7 +737,8 @@ fn one_admin_gets_a_share_of_holds_and_risk_levels() {
     let unknown = Principal::parse("spiffe://example.org/ns/unknown/app").expect("valid principal");
     assert_eq!(refusal_reason(cluster.execute(set_high(unknown))), Some(Reason::NotFound));
 
-    let (holds, risks) = (HOLDS_PER_NAMESPACE_MAX / 2, RAISED_RISKS_PER_PRINCIPAL_MAX);
+    let holds = HOLDS_PER_NAMESPACE_MAX / 2;
+    let risks = RAISED_RISKS_PER_PRINCIPAL_MAX;
     for command in (0..holds).map(hold).map(Command::from).chain((0..risks).map(raise).map(Command::from)) {
         cluster.execute(command).expect("is within the share");
     }
@@ -760,7 +772,8 @@ impl ApprovalFixture {
         let number = u16::try_from(self.cluster.index).expect("index fits in u16");
         let mut proposal =
             self.build_proposal(number, *action, &state::codec::encode_command(command), command.clone());
-        (proposal.actor, proposal.origin.is_deployer) = (actor.clone(), *actor == workload("ci"));
+        proposal.actor = actor.clone();
+        proposal.origin.is_deployer = *actor == workload("ci");
         proposal
     }
 
@@ -785,7 +798,8 @@ impl ApprovalFixture {
 
     /// Requests a plan as the first operator, and has Alice approve it.
     fn approved_plan(&mut self, steps: &[PlanStep]) -> Revision {
-        let (steps, kind) = (self.validate(&root(), steps).steps, RequesterKind::Approver);
+        let steps = self.validate(&root(), steps).steps;
+        let kind = RequesterKind::Approver;
         let request = ApprovalCommand::Request { steps, is_plan: true, kind, replaces: Vec::new() };
         let approval_id = self.request_as(root(), request.into());
         self.approve("alice", approval_id).expect("approves");
@@ -796,7 +810,9 @@ impl ApprovalFixture {
 #[test]
 fn plan_takes_effect_only_as_a_whole() {
     let mut fixture = ApprovalFixture::with_threshold(1);
-    let (steps, ci, bob) = (plan(), workload("ci"), Principal::Operator(operator_name("bob")));
+    let steps = plan();
+    let ci = workload("ci");
+    let bob = Principal::Operator(operator_name("bob"));
     let [prefix @ .., _] = &steps;
     assert!(fixture.validate(&root(), &steps).requires_approval);
     let approval_id = fixture.approved_plan(&steps);
@@ -828,7 +844,8 @@ fn plan_takes_effect_only_as_a_whole() {
 /// Otherwise a requester could make the step that restricts access fail, and keep what the earlier steps granted.
 #[test]
 fn plan_whose_last_step_is_void_changes_nothing() {
-    let (mut fixture, steps) = (ApprovalFixture::with_threshold(1), plan());
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let steps = plan();
     let approval_id = fixture.approved_plan(&steps);
     fixture.execute_approved(apply_policies(None, &[("b", "text")], &[])).expect("is approved");
     assert_eq!(fixture.validate(&root(), &steps).matches, [(approval_id, true)]);
@@ -910,7 +927,9 @@ fn only_approved_changes_and_stops_by_admins_reset_signatures() {
 
 #[test]
 fn signer_can_withdraw_and_suspension_stops_a_plan() {
-    let (mut fixture, steps, ci) = (ApprovalFixture::with_threshold(1), plan(), workload("ci"));
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let steps = plan();
+    let ci = workload("ci");
     let approval_id = fixture.approved_plan(&steps);
     assert_eq!(fixture.approve_as("alice", delete_approval(approval_id)), Ok(Reply::Done));
     assert_eq!(refusal_reason(fixture.execute_plan(&ci, approval_id, &steps).reply), Some(Reason::ApprovalRequired));
@@ -923,7 +942,8 @@ fn signer_can_withdraw_and_suspension_stops_a_plan() {
 
 #[test]
 fn plan_that_a_deployer_executes_is_attributed_to_its_requester() {
-    let (mut fixture, steps) = (ApprovalFixture::with_threshold(1), plan());
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let steps = plan();
     let approval_id = fixture.approved_plan(&steps);
     let outcome = fixture.execute_plan(&workload("ci"), approval_id, &steps);
     outcome.reply.expect("is approved");

@@ -15,7 +15,9 @@ fn name() -> AttestorName {
 }
 
 fn set_attestor(cluster: &mut Cluster, issuer: &str) {
-    let (issuer, audience, keys) = (issuer.to_owned(), "chancery".to_owned(), String::new());
+    let issuer = issuer.to_owned();
+    let audience = "chancery".to_owned();
+    let keys = String::new();
     let attestor = Attestor {
         trust_source: TrustSource::Issuer(TokenIssuer { issuer, audience, keys, uses_discovery: true }),
         conditions: vec!["sub={job}".to_owned()],

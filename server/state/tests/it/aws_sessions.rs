@@ -20,7 +20,8 @@ fn corp() -> IdentityProviderName {
 }
 
 fn provider() -> ProviderConfig {
-    let (required_claims, base) = (vec!["hd=corp".to_owned()], ProviderConfig::new("https://corp.example", ""));
+    let required_claims = vec!["hd=corp".to_owned()];
+    let base = ProviderConfig::new("https://corp.example", "");
     ProviderConfig { uses_discovery: true, accepts_bearer_jwts: true, required_claims, ..base }
 }
 
@@ -140,7 +141,8 @@ fn changes_end_only_the_earlier_sessions_that_they_affect() {
 #[test]
 fn full_table_applies_its_oldest_revocation_to_everyone() {
     let mut cluster = cluster_with_provider();
-    let (of_alice, older) = (session(&cluster, ALICE, "a"), session(&cluster, BOB, "b"));
+    let of_alice = session(&cluster, ALICE, "a");
+    let older = session(&cluster, BOB, "b");
     revoke_all(&mut cluster, ALICE);
     let newer = session(&cluster, BOB, "b");
     (1..AWS_REVOCATIONS_MAX).for_each(|number| revoke_all(&mut cluster, &format!("users/corp/u{number}")));
@@ -150,7 +152,8 @@ fn full_table_applies_its_oldest_revocation_to_everyone() {
     assert_eq!(revoked(&cluster), [true, true, false]);
 
     // The next eviction does not replace a later revocation of everyone with an earlier one.
-    let (latest, node) = (session(&cluster, BOB, "b"), join(&mut cluster, 2, false));
+    let latest = session(&cluster, BOB, "b");
+    let node = join(&mut cluster, 2, false);
     remove_compromised(&mut cluster, node);
     revoke_all(&mut cluster, "users/corp/dave");
     assert!(is_revoked(&cluster, &latest));

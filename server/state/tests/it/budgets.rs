@@ -124,7 +124,8 @@ fn changing_a_budget_keeps_the_count() {
 #[test]
 fn counts_take_the_namespaces_memory_until_they_are_pruned() {
     let mut cluster = cluster_with_key("100/1m");
-    let (name, before) = (default_ns(), cluster.state.namespace_memory(&default_ns()));
+    let name = default_ns();
+    let before = cluster.state.namespace_memory(&default_ns());
     let settings = cluster.state.namespace(&name).expect("exists").settings.clone();
     let settings = NamespaceSettings { memory_max_mib: Some(1), ..settings };
     cluster.execute(NamespaceCommand::Update { name, settings }).expect("updates");
@@ -156,7 +157,9 @@ fn call_must_fit_in_every_budget_that_covers_it() {
         cluster.execute(grant(&text, budget)).expect("grants");
     }
     let items = |caller: &str, disclosure, namespace: &str, name: Option<&str>| {
-        let (caller, groups, name) = (principal(caller), BTreeSet::new(), name.map(key));
+        let caller = principal(caller);
+        let groups = BTreeSet::new();
+        let name = name.map(key);
         let budgets = cluster.state.budgets_of_call(&caller, &groups, disclosure, &ns(namespace), name.as_ref());
         assert!(budgets.iter().all(|(account, _)| account.caller == caller), "a group shares no count");
         assert!(cluster.state.has_budgets(&ns(namespace)));
@@ -209,7 +212,8 @@ fn changes_that_allow_more_plaintext_are_marked_as_weakened() {
 
 #[test]
 fn delegated_role_needs_approval_only_to_weaken_a_budget() {
-    let (mut fixture, own) = (ApprovalFixture::with_threshold(1), format!("{API} key-user namespaces/default"));
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let own = format!("{API} key-user namespaces/default");
     let shared = |budget: &str| {
         let change = KeyChange { shared_budget: Some(budget.parse().ok()), ..KeyChange::default() };
         Command::from(KeyCommand::Update { namespace: default_ns(), name: orders(), change })

@@ -45,7 +45,9 @@ fn report(cluster: &mut Cluster) -> Result<Reply, Reason> {
 }
 
 fn create(cluster: &mut Cluster, owner: &str, duration: Millis) -> Result<Reply, Reason> {
-    let (owner, reason, expires) = (owner.to_owned(), "accepted".to_owned(), INIT_TIME.after(duration));
+    let owner = owner.to_owned();
+    let reason = "accepted".to_owned();
+    let expires = INIT_TIME.after(duration);
     let exception = ComplianceException { check: check(), resource: None, owner, reason, expires };
     let name = ExceptionName::parse("legacy").expect("valid name");
     cluster.execute(ComplianceCommand::CreateException { name, exception }).map_err(|refusal| refusal.reason)
@@ -95,7 +97,8 @@ fn repeated_failure_updates_an_open_finding_and_follows_a_resolved_one() {
 
 #[test]
 fn exception_is_validated_and_removed_after_its_retention() {
-    let (mut cluster, day) = (Cluster::initialized(), Millis::from_days(1));
+    let mut cluster = Cluster::initialized();
+    let day = Millis::from_days(1);
     for (owner, duration) in [(" ", day), ("a\nb", day), ("pay", Millis::ZERO), ("pay", Millis::from_days(366))] {
         assert_eq!(create(&mut cluster, owner, duration), Err(Reason::InvalidArgument), "{owner:?} {duration}");
     }

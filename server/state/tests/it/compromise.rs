@@ -52,8 +52,11 @@ pub(crate) fn remove_compromised(cluster: &mut Cluster, node: NodeId) {
 }
 
 fn create_join_token(cluster: &mut Cluster) -> TokenId {
-    let (id, expires) = (TokenId([0x77; 16]), INIT_TIME.after(Millis::from_hours(1)));
-    let (secret_hash, kind, allowed_namespaces) = ([1; 32], JoinKind::Node, Vec::new());
+    let id = TokenId([0x77; 16]);
+    let expires = INIT_TIME.after(Millis::from_hours(1));
+    let secret_hash = [1; 32];
+    let kind = JoinKind::Node;
+    let allowed_namespaces = Vec::new();
     assert_eq!(
         as_admin(cluster, JoinTokenCommand::Create { id, secret_hash, kind, expires, allowed_namespaces }),
         Ok(())
@@ -62,14 +65,18 @@ fn create_join_token(cluster: &mut Cluster) -> TokenId {
 }
 
 fn create_key(cluster: &mut Cluster, number: usize, key_set: u32) -> Outcome {
-    let (id, material) = (KeyId((number as u128 + 100).to_be_bytes()), WrappedMaterial::symmetric(wrapped(key_set)));
-    let (algorithm, settings) = (kms::Algorithm::Aes256Gcm, KeySettings::default());
+    let id = KeyId((number as u128 + 100).to_be_bytes());
+    let material = WrappedMaterial::symmetric(wrapped(key_set));
+    let algorithm = kms::Algorithm::Aes256Gcm;
+    let settings = KeySettings::default();
     as_admin(cluster, KeyCommand::Create { namespace: ns(), name: name(number), id, algorithm, settings, material })
 }
 
 fn rotate_key(cluster: &mut Cluster, number: usize, key_set: u32) -> Outcome {
-    let (cause, material) = (RotationCause::Compromise, WrappedMaterial::symmetric(wrapped(key_set)));
-    let (namespace, name) = (ns(), name(number));
+    let cause = RotationCause::Compromise;
+    let material = WrappedMaterial::symmetric(wrapped(key_set));
+    let namespace = ns();
+    let name = name(number);
     as_leader(cluster, KeyCommand::AddVersion { namespace, name, expected_last_version: 1, cause, material })
 }
 
@@ -80,7 +87,8 @@ fn start_root_rotation(cluster: &mut Cluster) -> Outcome {
 
 /// Stages a root key, and has every node confirm it. Returns the command that activates it.
 fn stage_root_key(cluster: &mut Cluster) -> RootKeyCommand {
-    let (epoch, id) = (cluster.state.root_epoch() + 1, RootId(u128::from(cluster.index).to_be_bytes()));
+    let epoch = cluster.state.root_epoch() + 1;
+    let id = RootId(u128::from(cluster.index).to_be_bytes());
     assert_eq!(as_leader(cluster, RootKeyCommand::Stage { epoch, id }), Ok(()));
     for node in cluster.state.voters() {
         let confirm = RootKeyCommand::Confirm { node, epoch, id };
@@ -96,8 +104,8 @@ fn rotate_root_key(cluster: &mut Cluster) {
 }
 
 fn replacement(cluster: &Cluster) -> CompromiseCommand {
-    let (key, key_set) =
-        (ReplacedKey { wrapped: wrapped(0), previous_wrapped: wrapped(0) }, cluster.state.key_set() + 1);
+    let key = ReplacedKey { wrapped: wrapped(0), previous_wrapped: wrapped(0) };
+    let key_set = cluster.state.key_set() + 1;
     CompromiseCommand::ReplaceKeys(Box::new(KeyReplacement {
         recovery: cluster.state.compromise_recovery().expect("has a recovery").revision,
         root_epoch: cluster.state.root_epoch(),
@@ -117,7 +125,8 @@ fn replace_all_keys(cluster: &mut Cluster) -> Outcome {
 #[test]
 fn steps_run_in_order_and_end_derived_tokens() {
     let mut cluster = Cluster::initialized();
-    let (node, token) = (join(&mut cluster, 2, false), create_join_token(&mut cluster));
+    let node = join(&mut cluster, 2, false);
+    let token = create_join_token(&mut cluster);
     assert_eq!(as_leader(&mut cluster, ApiTlsCommand::Initialize(api_root(0))), Ok(()));
     assert_eq!(create_key(&mut cluster, 1, 0), Ok(()));
     remove_compromised(&mut cluster, node);
@@ -152,7 +161,8 @@ fn entries_in_flight_store_nothing_under_a_replaced_key() {
     rotate_root_key(&mut cluster);
     // An activation that was built before the replacement would bring back the old keys.
     assert_eq!(as_admin(&mut cluster, RootKeyCommand::Rotate { quorum: None }), Ok(()));
-    let (activation, stale) = (stage_root_key(&mut cluster), replacement(&cluster));
+    let activation = stage_root_key(&mut cluster);
+    let stale = replacement(&cluster);
     assert_eq!(as_leader(&mut cluster, stale.clone()), Err(Reason::NotDue));
     assert_eq!(as_leader(&mut cluster, activation), Ok(()));
     assert_eq!(as_leader(&mut cluster, stale), Err(Reason::NotDue));

@@ -66,7 +66,8 @@ fn quarantine_lasts_until_the_last_response_ends() {
 fn agents_replace_an_svid_that_a_response_has_revoked() {
     for kind in ["svid", "jwt-svid"] {
         let mut cluster = enforcing();
-        let (before, serial) = (cluster.state.delivery_snapshot(&agent("a")), svid_serial(&cluster, 1));
+        let before = cluster.state.delivery_snapshot(&agent("a"));
+        let serial = svid_serial(&cluster, 1);
         let revoked = |cluster: &Cluster| cluster.state.response_revocations_for_agent(&agent("a"));
         let id = alert_about(&mut cluster, API, &format!("{kind}:{}", serial.to_hex()), "revoke");
         assert!(cluster.state.trust_changed_since(&before), "{kind}");
@@ -79,12 +80,14 @@ fn agents_replace_an_svid_that_a_response_has_revoked() {
 
 #[test]
 fn agents_that_share_a_snapshot_get_their_own_changes_however_far_behind() {
-    let (mut cluster, namespaces) = (enforcing(), BTreeSet::from([NamespaceName::default_namespace()]));
+    let mut cluster = enforcing();
+    let namespaces = BTreeSet::from([NamespaceName::default_namespace()]);
     let mut snapshot = Arc::new(MeshSnapshot::default());
     // An agent's name, the first step at which it is connected, and how many steps it takes at once.
     let agents = [("a", 0, 1), ("a", 3, 1), ("a", 0, 2), ("c", 0, 1), ("c", 0, 3), ("c", 3, 1), ("d", 4, 1)];
     let mut feeds = agents.map(|(name, ..)| (MeshFeed::for_agent(agent(name)), BTreeSet::new()));
-    let (mut expected, mut response) = (BTreeSet::new(), None);
+    let mut expected = BTreeSet::new();
+    let mut response = None;
     for step in 0..=6 {
         match step {
             2 => response = Some(alert(&mut cluster, 0, API, "a", "isolate")),
@@ -93,7 +96,8 @@ fn agents_that_share_a_snapshot_get_their_own_changes_however_far_behind() {
             _ => {
                 let target = RevocationTarget::parse(&format!("{API}{step}")).expect("valid target");
                 expected.insert(target.clone());
-                let (namespace, action) = (NamespaceName::default_namespace(), RevocationAction::Quarantine);
+                let namespace = NamespaceName::default_namespace();
+                let action = RevocationAction::Quarantine;
                 let command = RevocationCommand { namespace, target, action, reason: String::new(), by_admin: true };
                 cluster.execute(Command::Revocation(command)).expect("quarantined");
             }
@@ -117,7 +121,8 @@ fn agents_that_share_a_snapshot_get_their_own_changes_however_far_behind() {
 
 #[test]
 fn isolation_reaches_only_the_listed_agents_and_keeps_manual_quarantines() {
-    let (mut cluster, manual) = (enforcing(), "spiffe://example.org/ns/default/manual");
+    let mut cluster = enforcing();
+    let manual = "spiffe://example.org/ns/default/manual";
     let quarantine = RevocationCommand {
         namespace: NamespaceName::default_namespace(),
         target: RevocationTarget::parse(manual).expect("valid target"),
@@ -126,7 +131,8 @@ fn isolation_reaches_only_the_listed_agents_and_keeps_manual_quarantines() {
         by_admin: true,
     };
     cluster.execute(Command::Revocation(quarantine)).expect("quarantined");
-    let (mut a, mut c) = (feed(&cluster, "a"), feed(&cluster, "c"));
+    let mut a = feed(&cluster, "a");
+    let mut c = feed(&cluster, "c");
     let deliveries = cluster.state.delivery_snapshot(&agent("a"));
 
     let id = alert(&mut cluster, 0, API, "a", "quarantine isolate");
@@ -158,7 +164,9 @@ fn quarantined_user_is_rejected_only_while_the_response_lasts() {
 #[test]
 fn revoked_tokens_stay_revoked_but_quarantined_ones_work_again() {
     for (step, afterward) in [("revoke", Some("revoked")), ("quarantine", None)] {
-        let (mut cluster, id, bob) = (enforcing(), TokenId([9; 16]), principal("operators/bob"));
+        let mut cluster = enforcing();
+        let id = TokenId([9; 16]);
+        let bob = principal("operators/bob");
         enroll_bob(&mut cluster);
         let token = Box::new(TokenGrant {
             secret_hash: [9; 32],
@@ -183,7 +191,8 @@ fn revoked_tokens_stay_revoked_but_quarantined_ones_work_again() {
 
 #[test]
 fn second_credential_from_a_token_revokes_that_token_and_not_the_identity() {
-    let (mut cluster, bob) = (enforcing(), principal("operators/bob"));
+    let mut cluster = enforcing();
+    let bob = principal("operators/bob");
     enroll_bob(&mut cluster);
     let id = TokenId([9; 16]);
     let token = Box::new(TokenGrant {

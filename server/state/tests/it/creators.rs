@@ -150,7 +150,8 @@ fn her_change_counts_until_the_item_is_deleted() {
 #[test]
 fn table_follows_the_rows_whatever_their_history() {
     let mut cluster = Cluster::initialized();
-    let (mut loaded, mut live) = (None::<Cluster>, std::collections::BTreeSet::new());
+    let mut loaded = None::<Cluster>;
+    let mut live = std::collections::BTreeSet::new();
     for step in 0..1_500_u64 {
         let name = format!("e{}", step * step % 251 + step % 7 * 251);
         let command = if live.insert(name.clone()) {

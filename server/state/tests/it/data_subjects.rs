@@ -117,7 +117,8 @@ fn first_key_wins_and_erased_subject_needs_recreation() {
 
 #[test]
 fn subjects_are_listed_by_namespace() {
-    let (mut cluster, namespace) = (cluster_with(&[ALICE, BOB]), NamespaceName::default_namespace());
+    let mut cluster = cluster_with(&[ALICE, BOB]);
+    let namespace = NamespaceName::default_namespace();
     let other = SubjectCommand::CreateOnFirstUse { namespace: namespace.clone(), keys: keys(&[BOB], 2) };
     as_node(&mut cluster, other).expect("created");
     let list = |namespace: &NamespaceName, after| {
@@ -248,7 +249,8 @@ fn hold_stops_scheduled_namespace_destruction() {
 
 #[test]
 fn purge_removes_old_tombstones_that_every_node_erased() {
-    let (mut cluster, purge) = (cluster_with(&[ALICE, BOB]), SubjectCommand::Purge { namespace: ns() });
+    let mut cluster = cluster_with(&[ALICE, BOB]);
+    let purge = SubjectCommand::Purge { namespace: ns() };
     run(&mut cluster, erase(&[ALICE, BOB], false)).expect("erased");
     run(&mut cluster, create(&[BOB], 2, true)).expect("recreated");
     cluster.advance_to(INIT_TIME.after(DESTROYED_KEY_RETENTION));
@@ -263,7 +265,8 @@ fn purge_removes_old_tombstones_that_every_node_erased() {
 #[test]
 fn leader_removes_subjects_of_destroyed_namespace_in_batches() {
     let subjects = numbered(SUBJECTS_REMOVED_MAX + 1);
-    let (mut cluster, prune) = (cluster_with(&subjects), SubjectCommand::Prune { namespace: ns() });
+    let mut cluster = cluster_with(&subjects);
+    let prune = SubjectCommand::Prune { namespace: ns() };
     run(&mut cluster, erase(&subjects[..1], false)).expect("erased");
     assert_eq!(as_node(&mut cluster, prune.clone()), Err(Reason::NotDue));
     run(&mut cluster, destroy_namespace(Millis::ZERO, true)).expect("destroyed");

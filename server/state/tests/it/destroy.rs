@@ -191,7 +191,8 @@ fn tombstone_is_removed_after_erasure_and_retention() {
     cluster.execute(state::RoleCommand::Grant(on_key.clone())).expect("granted");
     cluster.execute(disable(None)).expect("disabled");
     cluster.execute(destroy(None, false)).expect("destroyed");
-    let (destroy_index, retention_end) = (cluster.index, INIT_TIME.after(DESTROYED_KEY_RETENTION));
+    let destroy_index = cluster.index;
+    let retention_end = INIT_TIME.after(DESTROYED_KEY_RETENTION);
     let try_remove = |cluster: &mut Cluster| {
         let due = cluster.state.tombstones_due(cluster.state.time()).count();
         (due, execute_destruction(cluster).reply.map_err(|refusal| refusal.reason))
@@ -237,7 +238,8 @@ fn removed_node_does_not_block_tombstone_removal() {
 
 #[test]
 fn keys_of_destroyed_namespace_are_removed() {
-    let (mut cluster, alias) = (cluster_with_key(), AliasName::parse("-").expect("valid name"));
+    let mut cluster = cluster_with_key();
+    let alias = AliasName::parse("-").expect("valid name");
     cluster.execute(AliasCommand::Create { namespace: ns(), name: alias.clone(), key: orders() }).expect("creates");
     cluster.execute(disable(None)).expect("disabled");
     let close = Command::Namespace(NamespaceCommand::Destroy {
@@ -251,7 +253,8 @@ fn keys_of_destroyed_namespace_are_removed() {
     report_erasure(&mut cluster, NodeId(1), destroy_index).expect("report_erasure should succeed");
     assert_eq!(refusal_reason(execute_destruction(&mut cluster).reply), Some(Reason::NotDue));
     cluster.advance_to(INIT_TIME.after(DESTROYED_KEY_RETENTION));
-    let (namespace, name) = (ns(), orders());
+    let namespace = ns();
+    let name = orders();
     assert_eq!(cluster.state.tombstones_due(cluster.state.time()).collect::<Vec<_>>(), [(&namespace, &name)]);
     assert_eq!(execute_destruction(&mut cluster).reply, Ok(Reply::Done));
     assert!(cluster.state.key_by_id(&id()).is_none() && cluster.state.tombstones_due(Time::NEVER).next().is_none());
@@ -375,7 +378,9 @@ fn receipt_records_root_epoch_at_destruction() {
     let mut cluster = cluster_with_key();
     cluster.execute(disable(None)).expect("disabled");
     cluster.execute(destroy(Some(1), false)).expect("destroyed");
-    let (node, epoch, root) = (NodeId(1), 2, RootId([1; 16]));
+    let node = NodeId(1);
+    let epoch = 2;
+    let root = RootId([1; 16]);
     cluster.execute(RootKeyCommand::Rotate { quorum: None }).expect("begin root key rotation");
     let keks_wrapped = vec![(ns(), vec![0xaa; 81])];
     for command in [

@@ -28,7 +28,8 @@ pub(crate) fn detail<'a>(event: &'a Event, name: &str) -> Option<&'a str> {
 
 /// Returns the command that creates a window for all subjects and rules.
 pub(crate) fn window(name: &str, kind: WindowKind, start: Time, duration: Millis) -> DetectionCommand {
-    let (subject, end) = ("*".to_owned(), start.after(duration));
+    let subject = "*".to_owned();
+    let end = start.after(duration);
     let window = Window { kind, subject, rules: BTreeSet::new(), start, end, reason: String::new() };
     DetectionCommand::CreateWindow { name: WindowName::parse(name).expect("valid name"), window }
 }
@@ -138,8 +139,10 @@ fn deleting_a_rule_changes_the_revision_and_forgets_that_it_was_disabled() {
 
 #[test]
 fn rules_and_indicators_are_limited_in_total() {
-    let (mut cluster, full) = (Cluster::initialized(), Some(Reason::LimitExceeded));
-    let (largest, count) = ("x".repeat(RULE_BYTES_MAX), RULES_BYTES_MAX / RULE_BYTES_MAX);
+    let mut cluster = Cluster::initialized();
+    let full = Some(Reason::LimitExceeded);
+    let largest = "x".repeat(RULE_BYTES_MAX);
+    let count = RULES_BYTES_MAX / RULE_BYTES_MAX;
     assert_eq!(refusal(&mut cluster, set_rule("a", &format!("{largest}x"))), full);
     for number in 0..count {
         assert_eq!(refusal(&mut cluster, set_rule(&format!("r{number}"), &largest)), None);
@@ -161,7 +164,8 @@ fn rules_and_indicators_are_limited_in_total() {
 #[test]
 fn windows_are_bounded_in_time_and_pruned() {
     let mut cluster = Cluster::initialized();
-    let (hour, days) = (Millis::from_hours(1), |days| INIT_TIME.after(Millis::from_days(days)));
+    let hour = Millis::from_hours(1);
+    let days = |days| INIT_TIME.after(Millis::from_days(days));
     for (start, duration) in
         [(INIT_TIME.before(hour), Millis::from_hours(2)), (INIT_TIME, Millis::ZERO), (INIT_TIME, Millis::from_days(8))]
     {
@@ -185,10 +189,13 @@ fn windows_are_bounded_in_time_and_pruned() {
 #[test]
 fn canary_is_recorded_outside_its_namespace_and_goes_with_it() {
     let mut cluster = Cluster::initialized();
-    let (namespace, name) = (NamespaceName::parse("pay").expect("valid name"), KeyName::parse("bait").expect("valid"));
+    let namespace = NamespaceName::parse("pay").expect("valid name");
+    let name = KeyName::parse("bait").expect("valid");
     let create = DetectionCommand::CreateCanary(namespace.clone(), name.clone());
     assert_eq!(refusal(&mut cluster, create.clone()), Some(Reason::NotFound));
-    let (id, settings, kek_wrapped) = (KeyId([9; 16]), state::NamespaceSettings::default(), vec![6; 64]);
+    let id = KeyId([9; 16]);
+    let settings = state::NamespaceSettings::default();
+    let kek_wrapped = vec![6; 64];
     let settings = state::NamespaceSettings { min_waiting_period: Millis::ZERO, ..settings };
     cluster.execute(NamespaceCommand::Create { name: namespace.clone(), id, settings, kek_wrapped }).expect("creates");
     let key = KeyCommand::Create {
@@ -204,11 +211,13 @@ fn canary_is_recorded_outside_its_namespace_and_goes_with_it() {
     assert_eq!((event.resource.as_str(), detail(&event, "new_canary")), ("canaries", Some("namespaces/pay/keys/bait")));
     assert_eq!(refusal(&mut cluster, create), Some(Reason::AlreadyExists));
 
-    let (waiting_period, due) = (Some(Millis::from_days(1)), INIT_TIME.after(Millis::from_days(2)));
+    let waiting_period = Some(Millis::from_days(1));
+    let due = INIT_TIME.after(Millis::from_days(2));
     let destroy = NamespaceCommand::Destroy { name: namespace.clone(), waiting_period, urgent: false, force: true };
     cluster.execute(destroy).expect("schedules");
     assert!(!prune_at(&mut cluster, due));
-    let (execute, scheduled) = (NamespaceCommand::ExecuteDestruction { name: namespace }, cluster.state.clone());
+    let execute = NamespaceCommand::ExecuteDestruction { name: namespace };
+    let scheduled = cluster.state.clone();
     cluster.propose(proposal(Principal::Node(NodeId(1)), execute.into())).reply.expect("destroys");
     assert_eq!(cluster.state.affected_agents(&scheduled), state::AffectedAgents::All, "agents must drop its entries");
     assert!(prune_at(&mut cluster, due.after(Millis::from_days(2))));

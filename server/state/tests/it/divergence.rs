@@ -78,7 +78,8 @@ fn replica_hash_covers_audit_log_but_not_stored_replies() {
         cluster
     };
     // The two refusals have the same reason and audit record, but different messages.
-    let (mut one, mut other) = (refuse(1), refuse(9));
+    let mut one = refuse(1);
+    let mut other = refuse(9);
     assert_ne!(one.state.hash(), other.state.hash());
     assert_eq!(one.state.replica_hash(), other.state.replica_hash());
     other.execute(raise_version(1)).expect_err("is refused");

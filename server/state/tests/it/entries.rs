@@ -183,7 +183,8 @@ fn batch_conflicts_only_on_its_own_entries() {
         cluster.execute(EntryCommand::WriteBatch(concurrent)).expect("apply concurrent change");
         refusal_reason(cluster.propose(Proposal { preconditions, ..proposal(root(), write.clone()) }).reply)
     };
-    let (old, web) = (batch(&[], &["old"], &[]), batch(&[], &["web"], &[]));
+    let old = batch(&[], &["old"], &[]);
+    let web = batch(&[], &["web"], &[]);
     for concurrent in [old, web, batch(&[], &[], &["api"]), batch(&["api"], &[], &[])] {
         assert_eq!(race_with(concurrent), Some(Reason::Conflict));
     }
@@ -202,7 +203,8 @@ fn expired_entry_is_pruned_after_one_day() {
     let mut cluster = cluster_with_two_namespaces();
     cluster.grant_deliverer("edge", &ns("pay"));
     let write_expiring = |at: Option<u64>, update: bool| {
-        let (namespace, name) = (ns("pay"), EntryName::parse("api").expect("valid name"));
+        let namespace = ns("pay");
+        let name = EntryName::parse("api").expect("valid name");
         let expires = at.map(|seconds| INIT_TIME.after(Millis::from_secs(seconds)));
         let body = EntryBody { expires, ..body("/ns/pay/api", &[]) };
         match update {
@@ -278,7 +280,8 @@ fn wildcard_parent_matches_agents_of_namespace() {
     for (name, namespace) in [("edge", "pay"), ("till", "pay"), ("web", "default")] {
         cluster.grant_deliverer(name, &ns(namespace));
     }
-    let (namespace, name) = (ns("pay"), EntryName::parse("services").expect("valid name"));
+    let namespace = ns("pay");
+    let name = EntryName::parse("services").expect("valid name");
     let selectors = vec!["unix:path:/srv/{service}/run".to_owned()];
     let body = EntryBody { parent: Parent::AnyAgent, selectors, ..body("/ns/pay/{service}", &[]) };
     let deliverers = |cluster: &Cluster| {
@@ -320,7 +323,8 @@ fn join_token_sets_allowed_namespaces() {
     assert_eq!(refusal_reason(cluster.execute(token(5, edge(), &["absent"]))), Some(Reason::NotFound));
     assert_eq!(refusal_reason(cluster.execute(token(6, JoinKind::Node, &["pay"]))), Some(Reason::InvalidArgument));
 
-    let (secret_hash, spki) = ([2; 32], SpkiHash([0xe0; 32]));
+    let secret_hash = [2; 32];
+    let spki = SpkiHash([0xe0; 32]);
     let expires = INIT_TIME.after(Millis::from_hours(2));
     let redeem = Command::Agent(AgentCommand::RedeemToken { token: TokenId([2; 16]), secret_hash, spki, expires });
     cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("enrolled");
@@ -333,7 +337,8 @@ fn inactive_agent_is_pruned_after_months() {
     let mut cluster = cluster_with_two_namespaces();
     for (number, name) in [(1, "gone"), (2, "here"), (3, "banned")] {
         cluster.execute(token(number, JoinKind::Agent(agent(name)), &[])).expect("created");
-        let (secret_hash, spki) = ([number; 32], SpkiHash([number; 32]));
+        let secret_hash = [number; 32];
+        let spki = SpkiHash([number; 32]);
         let expires = INIT_TIME.after(Millis::from_days(365));
         let redeem =
             Command::Agent(AgentCommand::RedeemToken { token: TokenId([number; 16]), secret_hash, spki, expires });
@@ -376,7 +381,8 @@ fn inactive_agent_is_pruned_after_months() {
     );
     assert!(cluster.state.agent(&agent("gone")).is_none() && cluster.state.agent(&agent("here")).is_some());
     assert_eq!(allowed_namespaces(&cluster, "gone"), [""; 0]);
-    let (now, spki) = (cluster.state.time(), SpkiHash([1; 32]));
+    let now = cluster.state.time();
+    let spki = SpkiHash([1; 32]);
     assert!(
         cluster.state.principal_by_spki(&spki, now).is_err(),
         "pruned agent's key should be refused until it joins again"
@@ -391,7 +397,8 @@ fn admit_agent(cluster: &mut Cluster, key: u8) -> Result<Reply, Refusal> {
 fn admit_with_evidence(cluster: &mut Cluster, key: u8, issued: Option<Time>) -> Result<Reply, Refusal> {
     let name = AttestorName::parse("fleet").expect("valid name");
     let revision = cluster.state.attestor(&name).expect("row exists").revision;
-    let (values, spki) = ([("host".to_owned(), "a".to_owned())].into(), SpkiHash([key; 32]));
+    let values = [("host".to_owned(), "a".to_owned())].into();
+    let spki = SpkiHash([key; 32]);
     let expires = cluster.state.time().after(Millis::from_days(365));
     let admit = AttestorCommand::Admit { name, revision, agent: agent("host-a"), values, issued, spki, expires };
     cluster.propose(proposal(Principal::JoinToken, Command::Attestor(admit))).reply
@@ -535,7 +542,8 @@ fn token_enrolls_only_one_key() {
 
 #[test]
 fn change_of_group_resends_the_selectors_of_an_agent() {
-    let (mut cluster, host) = (cluster_with_two_namespaces(), agent("host-a"));
+    let mut cluster = cluster_with_two_namespaces();
+    let host = agent("host-a");
     create_fleet_attestor(&mut cluster);
     admit_agent(&mut cluster, 1).expect("admit agent");
     let selector = ca::Selector::parse("agent:group:web").expect("valid selector");
@@ -556,7 +564,8 @@ fn group_of_agents_delivers_like_its_members() {
         admit_agent(&mut cluster, 1).expect("admit agent");
         cluster.execute(create_group("fleet", &[])).expect("created");
         cluster.execute(RoleCommand::Grant(binding("groups/fleet deliverer namespaces/default"))).expect("granted");
-        let (name, body) = (EntryName::parse("api").expect("valid name"), body("/ns/default/api", &[]));
+        let name = EntryName::parse("api").expect("valid name");
+        let body = body("/ns/default/api", &[]);
         let body = EntryBody { parent: Parent::AnyAgent, ..body };
         cluster.execute(EntryCommand::Create { namespace: ns("default"), name: name.clone(), body }).expect("created");
         let mut check = |command: Command, is_member: bool| {
@@ -672,7 +681,8 @@ struct Subscriber {
 impl Subscriber {
     fn new(cluster: &Cluster, name: &str) -> Self {
         let agent = agent(name);
-        let (last_seen, known_entries) = (cluster.state.delivery_snapshot(&agent), delivered_entries(cluster, &agent));
+        let last_seen = cluster.state.delivery_snapshot(&agent);
+        let known_entries = delivered_entries(cluster, &agent);
         Self { agent, last_seen, known_entries }
     }
 

@@ -16,7 +16,8 @@ use crate::time::publish_authority;
 /// Returns a new root and a JWT key with the ID `name`.
 fn authorities(name: &str) -> Bundle {
     let key = IssuerKey::generate(IssuerKeyType::EcdsaP256).expect("generates");
-    let (subject, serial) = (Subject::parse("CN=Other").expect("valid subject"), Serial::from_random([1; 32]));
+    let subject = Subject::parse("CN=Other").expect("valid subject");
+    let serial = Serial::from_random([1; 32]);
     let root = key.self_signed(&subject, 0, serial, Millis::from_days(365), INIT_TIME).expect("signs");
     let jwt_keys = vec![JwtKey::from_spki(name, &P256Signer::generate().spki_der()).expect("valid key")];
     let empty = Bundle::empty(TrustDomain::parse("example.org").expect("valid name"));
@@ -58,7 +59,8 @@ fn bob() -> Principal {
 #[test]
 fn only_closing_the_api_and_syncing_need_no_approval() {
     const SET: Action = Action::SetExternalAuthorities;
-    let (old, new) = (authorities("old"), authorities("new"));
+    let old = authorities("old");
+    let new = authorities("new");
     let mut fixture = ApprovalFixture::with_threshold(1);
     for (number, (change, needs_approval)) in (0..).zip([
         (set(&old), true),
@@ -89,7 +91,8 @@ fn only_closing_the_api_and_syncing_need_no_approval() {
 
 #[test]
 fn signatures_are_reset_only_if_trust_changes() {
-    let (old, new) = (authorities("old"), authorities("new"));
+    let old = authorities("old");
+    let new = authorities("new");
     let mut fixture = ApprovalFixture::with_threshold(1);
     fixture.execute_approved(start_sync()).expect("approved");
     fixture.cluster.execute(sync(&old, 0)).expect("reported");
@@ -115,7 +118,8 @@ fn signatures_are_reset_only_if_trust_changes() {
 
 #[test]
 fn only_the_named_principal_can_sync() {
-    let (old, new) = (authorities("old"), authorities("new"));
+    let old = authorities("old");
+    let new = authorities("new");
     let mut cluster = cluster_after([start_sync()]);
     assert_eq!(refusal_reason(cluster.execute_as(bob(), sync(&new, 0)).reply), Some(Reason::PreconditionFailed));
     cluster.execute(sync(&new, 0)).expect("reported");
@@ -146,7 +150,8 @@ fn malformed_bundle_changes_nothing() {
 
 #[test]
 fn own_authorities_never_come_back_as_external() {
-    let (other, mut cluster) = (authorities("key"), cluster_after([start_sync()]));
+    let other = authorities("key");
+    let mut cluster = cluster_after([start_sync()]);
     publish_authority(&mut cluster, 1, INIT_TIME).expect("published");
     let own = cluster.state.bundle().expect("initialized");
     let mixed = other.clone().with_external(&own);
@@ -163,7 +168,8 @@ fn own_authorities_never_come_back_as_external() {
 
 #[test]
 fn own_authority_signs_only_once_the_other_issuer_has_it() {
-    let (other, mut cluster) = (authorities("key"), cluster_after([start_sync()]));
+    let other = authorities("key");
+    let mut cluster = cluster_after([start_sync()]);
     publish_authority(&mut cluster, 1, INIT_TIME).expect("published");
     let (authority, published) =
         cluster.state.authorities().map(|row| (row.key, row.published_sequence)).next().expect("exists");

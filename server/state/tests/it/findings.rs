@@ -134,7 +134,8 @@ fn merges_are_rate_limited_unless_they_add_something() {
 #[test]
 fn chart_is_bounded_and_follows_the_summary() {
     let charted = |seconds, severity, usual| {
-        let (unit, interval) = ("x".repeat(1_000), Millis::from_secs(60));
+        let unit = "x".repeat(1_000);
+        let interval = Millis::from_secs(60);
         let chart = Chart { unit, interval, end: at(seconds), values: (0..100).collect(), usual };
         Alert { chart: Some(chart), severity, ..alert(seconds) }
     };
@@ -223,7 +224,8 @@ fn benign_verdict_undoes_the_response_and_mutes_the_same_alert_for_an_hour() {
 #[test]
 fn benign_verdict_does_not_mute_a_far_larger_volume() {
     let charted = |seconds, peak| {
-        let (unit, interval) = ("items".to_owned(), Millis::from_secs(60));
+        let unit = "items".to_owned();
+        let interval = Millis::from_secs(60);
         Alert {
             chart: Some(Chart { unit, interval, end: at(seconds), values: vec![peak], usual: 1 }),
             ..alert(seconds)
@@ -328,7 +330,8 @@ fn namespace_is_set_only_for_our_workloads_and_never_for_canaries() {
         ("probing", "spiffe://example.org/ns/missing/web", None),
         ("probing", "operators/root", None),
     ] {
-        let (rule, subject) = (RuleName::parse(rule).expect("valid name"), subject.to_owned());
+        let rule = RuleName::parse(rule).expect("valid name");
+        let subject = subject.to_owned();
         let (cluster, id) = started(Alert { rule, subject, ..alert(0) });
         assert_eq!(finding(&cluster, id).namespace.as_ref().map(|name| name.as_str()), expected);
     }

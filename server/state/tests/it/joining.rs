@@ -50,7 +50,8 @@ fn cluster_with_tokens() -> Cluster {
 }
 
 fn join(cluster: &mut Cluster, seal: SealKind) -> Result<Reply, Reason> {
-    let (peer_address, api_address) = ("a:1".to_owned(), "a:2".to_owned());
+    let peer_address = "a:1".to_owned();
+    let api_address = "a:2".to_owned();
     let info = NodeInfo { spki: SpkiHash([0x32; 32]), peer_address, api_address, seals: [seal].into() };
     let command =
         Command::Node(NodeCommand::RedeemToken { token: NODE_TOKEN, secret_hash: SECRET, info, learner: true });
@@ -60,7 +61,8 @@ fn join(cluster: &mut Cluster, seal: SealKind) -> Result<Reply, Reason> {
 /// Redeems the node token and the agent token, and returns whether each was accepted.
 fn redeem_tokens(cluster: &mut Cluster) -> [bool; 2] {
     let listed = cluster.state.usable_tokens(None, 10).items.len();
-    let (spki, expires) = (SpkiHash([0x33; 32]), INIT_TIME.after(Millis::from_days(1)));
+    let spki = SpkiHash([0x33; 32]);
+    let expires = INIT_TIME.after(Millis::from_days(1));
     let command = Command::Agent(AgentCommand::RedeemToken { token: AGENT_TOKEN, secret_hash: SECRET, spki, expires });
     let agent = cluster.propose(proposal(Principal::JoinToken, command)).reply.is_ok();
     let node = join(cluster, SealKind::File).is_ok();

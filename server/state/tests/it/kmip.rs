@@ -89,7 +89,8 @@ fn set_quotas(cluster: &mut Cluster, keys_max: Option<u32>, memory_max_mib: Opti
 fn candidates(cluster: &Cluster, owner: &str, criteria: &[Attribute]) -> String {
     let state = read_snapshot(&mut snapshot_bytes(&cluster.state).as_slice()).expect("reads");
     state.check().and(cluster.state.check()).expect("consistent");
-    let (namespace, owner) = (default_ns(), client(owner));
+    let namespace = default_ns();
+    let owner = client(owner);
     let found = state.kmip_candidates(&namespace, &owner, criteria).map(|object| object.identifier.as_str());
     found.collect::<Vec<_>>().join(" ")
 }
@@ -100,7 +101,8 @@ fn named(cluster: &Cluster, text: &str) -> String {
 
 #[test]
 fn index_has_only_the_matching_objects_of_one_client_newest_first() {
-    let (mut cluster, group) = (Cluster::initialized(), || Attribute::new(OBJECT_GROUP, "g"));
+    let mut cluster = Cluster::initialized();
+    let group = || Attribute::new(OBJECT_GROUP, "g");
     for (identifier, attributes) in [("1", vec![name("a"), group()]), ("2", vec![name("b")]), ("3", vec![group()])] {
         create(&mut cluster, identifier, attributes).expect("creates");
     }
@@ -219,8 +221,10 @@ fn object_has_one_version_and_only_its_own_algorithms() {
     for (algorithm, kmip) in
         [(Algorithm::KmipAes, None), (Algorithm::Aes256Gcm, Some(Box::new(object(OWNER, "2", Vec::new()))))]
     {
-        let (settings, id) = (KeySettings { kmip, ..KeySettings::default() }, KeyId([2; 16]));
-        let (namespace, name) = (default_ns(), key_of("2"));
+        let settings = KeySettings { kmip, ..KeySettings::default() };
+        let id = KeyId([2; 16]);
+        let namespace = default_ns();
+        let name = key_of("2");
         let command = KeyCommand::Create { namespace, name, id, algorithm, settings, material: material() };
         assert_eq!(refusal_reason(cluster.execute(command)), Some(Reason::InvalidArgument), "{algorithm}");
     }

@@ -59,7 +59,9 @@ fn secret(cluster: &Cluster, number: u16, origin: TokenOrigin) -> AccessTokenCom
 
 /// Creates a token that lasts until second 60, and can be renewed until second 100. Returns why that was refused.
 fn renewable(cluster: &mut Cluster, holder: Principal, number: u16, origin: TokenOrigin) -> Option<Reason> {
-    let (token, ttl, max_expires) = (grant(holder.clone(), origin, 60), Millis::from_secs(60), at(100));
+    let token = grant(holder.clone(), origin, 60);
+    let ttl = Millis::from_secs(60);
+    let max_expires = at(100);
     let command = AccessTokenCommand::CreateRenewable { id: id(number), token, ttl, max_expires };
     refusal_reason(cluster.execute_as(holder, command).reply)
 }
@@ -122,7 +124,8 @@ fn periodic_credentials_last_while_they_are_renewed() {
         (root(), FIXED_TOKEN, TokenOrigin::FixedToken),
         (holder.clone(), LOGIN, TokenOrigin::SecretIdLogin(id(SECRET_ID))),
     ] {
-        let (token, ttl) = (grant(holder.clone(), origin, 300 * 86_400), Millis::from_days(300));
+        let token = grant(holder.clone(), origin, 300 * 86_400);
+        let ttl = Millis::from_days(300);
         let command = AccessTokenCommand::CreateRenewable { id: id(number), token, ttl, max_expires: Time::NEVER };
         cluster.execute_as(actor, command).reply.expect("creates a periodic credential");
     }
@@ -148,7 +151,8 @@ fn login_outlasts_its_secret_id_until_that_is_revoked() {
     for revocation in [state::Command::from(AccessTokenCommand::Revoke { id: id(SECRET_ID) }), by_creator.into()] {
         let mut cluster = cluster_with_provider();
         set(&mut cluster, settings(None));
-        let (holder, origin) = (workload(&cluster), TokenOrigin::SecretId { is_imported: false });
+        let holder = workload(&cluster);
+        let origin = TokenOrigin::SecretId { is_imported: false };
         let enroll = OperatorCommand::Enroll { name: name.clone(), spki: SpkiHash([0x61; 32]), expires: at(86_400) };
         cluster.execute(enroll).expect("enrolls");
         let create = AccessTokenCommand::Create { id: id(SECRET_ID), token: grant(holder.clone(), origin.clone(), 10) };
@@ -164,7 +168,8 @@ fn login_outlasts_its_secret_id_until_that_is_revoked() {
 }
 
 fn due_tokens(cluster: &Cluster) -> Vec<ExpiryKind> {
-    let (now, holder) = (cluster.state.time(), workload(cluster).to_string());
+    let now = cluster.state.time();
+    let holder = workload(cluster).to_string();
     let items = cluster.state.expiries(now).into_iter();
     items.filter(|item| item.is_due(now) && item.name == holder).map(|item| item.kind).collect()
 }
@@ -226,10 +231,12 @@ fn revoked_secret_id_ends_its_logins_and_cannot_be_imported_again() {
 #[test]
 fn certificate_lasts_for_years_until_it_is_revoked_and_cannot_be_enrolled_again() {
     let mut cluster = populated();
-    let (holder, years) = (workload(&cluster), |years: u64| years * 365 * 86_400);
+    let holder = workload(&cluster);
+    let years = |years: u64| years * 365 * 86_400;
     let token = |seconds| grant(holder.clone(), TokenOrigin::Certificate, seconds);
     let enroll = |seconds| AccessTokenCommand::Create { id: id(9), token: token(seconds) };
-    let (ttl, max_expires) = (Millis::from_secs(60), Time::NEVER);
+    let ttl = Millis::from_secs(60);
+    let max_expires = Time::NEVER;
     let renewable = AccessTokenCommand::CreateRenewable { id: id(9), token: token(60), ttl, max_expires };
     assert!(cluster.execute(enroll(years(11))).is_err() && cluster.execute(renewable).is_err());
     cluster.execute(enroll(years(10))).expect("enrolls");
@@ -250,7 +257,9 @@ fn certificate_lasts_for_years_until_it_is_revoked_and_cannot_be_enrolled_again(
 #[test]
 fn deleting_a_role_does_not_undo_a_revocation() {
     for origin in [TokenOrigin::Certificate, TokenOrigin::SecretId { is_imported: true }] {
-        let (mut cluster, revoked, other) = (populated(), 9, 10);
+        let mut cluster = populated();
+        let revoked = 9;
+        let other = 10;
         for number in [revoked, other] {
             cluster.execute(secret(&cluster, number, origin.clone())).expect("imports");
         }
@@ -283,7 +292,8 @@ fn quarantine_suspends_every_credential_of_a_login_role() {
 
 #[test]
 fn no_entry_or_svid_has_the_id_of_a_login_role() {
-    let (mut cluster, name) = (cluster_with_provider(), EntryName::parse("e").expect("valid name"));
+    let mut cluster = cluster_with_provider();
+    let name = EntryName::parse("e").expect("valid name");
     let create = |cluster: &mut Cluster, path: &str, selectors: &[&str]| {
         let selectors = selectors.iter().map(ToString::to_string).collect();
         let body = EntryBody { selectors, ..entry_body(path, ca::Parent::AnyAgent) };
@@ -312,7 +322,8 @@ fn narrowing_a_role_or_its_provider_ends_its_logins() {
         settings(Some(LoginJwts { provider: corp(), conditions, is_default: false }))
     };
     let log_in = |cluster: &mut Cluster, number: u16| {
-        let (holder, user) = (workload(cluster), UserId::new(corp(), &format!("job-{number}")).expect("valid name"));
+        let holder = workload(cluster);
+        let user = UserId::new(corp(), &format!("job-{number}")).expect("valid name");
         let origin = TokenOrigin::JwtLogin { user, authentication: Box::default() };
         assert_eq!(renewable(cluster, holder, number, origin), None);
     };
@@ -350,7 +361,8 @@ fn restore_ends_secrets_only_without_a_complete_log() {
 #[test]
 fn revoking_an_operator_lists_its_login_roles_and_revokes_their_secrets() {
     let mut cluster = cluster_with_provider();
-    let (name, eve) = (OperatorName::parse("eve").expect("valid name"), Principal::parse("operators/eve"));
+    let name = OperatorName::parse("eve").expect("valid name");
+    let eve = Principal::parse("operators/eve");
     let enroll = OperatorCommand::Enroll { name: name.clone(), spki: SpkiHash([0x61; 32]), expires: at(86_400) };
     cluster.execute(enroll).expect("enrolls");
     let eve = eve.expect("valid principal");
@@ -371,7 +383,8 @@ fn revoking_an_operator_lists_its_login_roles_and_revokes_their_secrets() {
 fn limit_evicts_the_stalest_token_of_an_operator_but_not_of_a_fleet() {
     let mut cluster = populated();
     let root_key = cluster.state.operator(&OperatorName::parse("root").expect("valid name")).expect("exists").spki;
-    let (holder, count) = (workload(&cluster), ACCESS_TOKENS_PER_PRINCIPAL_MAX as u16);
+    let holder = workload(&cluster);
+    let count = ACCESS_TOKENS_PER_PRINCIPAL_MAX as u16;
     for number in 0..=count {
         if number == count {
             jump_to(&mut cluster, at(1));

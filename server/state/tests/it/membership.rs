@@ -54,7 +54,8 @@ fn removed_node_key_and_id_are_never_reused() {
     let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2, false);
     report(&mut cluster, two, 7);
-    let (before, trust) = (cluster.state.global_revision(), cluster.state.trust_sequence());
+    let before = cluster.state.global_revision();
+    let trust = cluster.state.trust_sequence();
     assert_eq!(remove(&mut cluster, two, Some(7), false), Ok(Reply::Done));
     assert!(cluster.state.node(two).is_none() && cluster.state.report(two).is_none());
     assert!(cluster.state.global_revision() > before && cluster.state.trust_sequence() > trust);

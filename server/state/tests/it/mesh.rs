@@ -48,8 +48,11 @@ pub(crate) fn decode(json: &[u8]) -> Vec<MeshChange> {
 
 /// Enrolls `edge` with a key derived from `number`.
 fn enroll(cluster: &mut Cluster, number: u8) {
-    let (id, secret_hash, expires) = (TokenId([number; 16]), [number; 32], INIT_TIME.after(Millis::from_hours(1)));
-    let (kind, allowed_namespaces) = (JoinKind::Agent(edge()), [NamespaceName::default_namespace()].into());
+    let id = TokenId([number; 16]);
+    let secret_hash = [number; 32];
+    let expires = INIT_TIME.after(Millis::from_hours(1));
+    let kind = JoinKind::Agent(edge());
+    let allowed_namespaces = [NamespaceName::default_namespace()].into();
     let create = JoinTokenCommand::Create { id, secret_hash, kind, expires, allowed_namespaces };
     cluster.execute(Command::JoinToken(create)).expect("token is created");
     let redeem = AgentCommand::RedeemToken { token: id, secret_hash, spki: SpkiHash([number; 32]), expires };
@@ -75,7 +78,8 @@ fn only_a_changed_posture_is_audited() {
     enroll(&mut cluster, 0x51);
     report(&mut cluster, "debian").reply.expect("stored");
     let before = cluster.state.global_revision();
-    let (refresh, later) = (Command::Posture(PostureCommand::Refresh { agent: edge() }), Time(INIT_TIME.0 + 5_000));
+    let refresh = Command::Posture(PostureCommand::Refresh { agent: edge() });
+    let later = Time(INIT_TIME.0 + 5_000);
     let refreshed = cluster.propose(state::Proposal { at: later, ..proposal(Principal::Agent(edge()), refresh) });
     assert!(refreshed.reply.is_ok() && refreshed.record.is_none());
     assert_eq!(cluster.state.posture(&edge()).map(|report| report.reported_at), Some(later));
@@ -107,8 +111,10 @@ fn posture_belongs_to_one_enrollment() {
 
 #[test]
 fn feed_has_only_what_an_agent_needs_and_what_changed() {
-    let (mut cluster, mut feed) = (Cluster::initialized(), Feed::default());
-    let (default, pay) = (NamespaceName::default_namespace(), NamespaceName::parse("pay").expect("valid name"));
+    let mut cluster = Cluster::initialized();
+    let mut feed = Feed::default();
+    let default = NamespaceName::default_namespace();
+    let pay = NamespaceName::parse("pay").expect("valid name");
     enroll(&mut cluster, 0x51);
     report(&mut cluster, "debian").reply.expect("stored");
     apply_policy(&mut cluster, None, "// first");
@@ -130,14 +136,16 @@ fn feed_has_only_what_an_agent_needs_and_what_changed() {
     apply_policy(&mut cluster, None, "// second");
     assert!(matches!(next(&cluster)[..], [MeshChange::Policies(None, _), MeshChange::Posture(_, None)]));
 
-    let (name, workload) = (GroupName::parse("web").expect("valid name"), "spiffe://example.org/ns/default/a");
+    let name = GroupName::parse("web").expect("valid name");
+    let workload = "spiffe://example.org/ns/default/a";
     let members = ["operators/root", workload].into_iter().filter_map(Member::parse).collect();
     let create = GroupCommand::Create { name: name.clone(), members, description: String::new() };
     cluster.execute(Command::Group(create)).expect("created");
     let group = MeshGroup { members: Member::parse(workload).into_iter().collect(), ..MeshGroup::default() };
     assert_eq!(next(&cluster), [MeshChange::Group(name, group)]);
 
-    let (target, action) = (RevocationTarget::parse(workload).expect("valid target"), RevocationAction::Quarantine);
+    let target = RevocationTarget::parse(workload).expect("valid target");
+    let action = RevocationAction::Quarantine;
     let command = RevocationCommand {
         namespace: default.clone(),
         target: target.clone(),
@@ -167,7 +175,8 @@ fn restore_without_log_drops_posture() {
 
 #[test]
 fn feed_follows_the_members_of_provisioned_groups() {
-    let (mut cluster, mut feed) = (cluster_with_provider(), Feed::default());
+    let mut cluster = cluster_with_provider();
+    let mut feed = Feed::default();
     let namespaces = BTreeSet::from([NamespaceName::default_namespace()]);
     let mut next_members = |cluster: &Cluster| {
         feed.advance(&cluster.state, &namespaces).iter().find_map(|change| {
@@ -205,7 +214,8 @@ fn feed_follows_the_members_of_provisioned_groups() {
 
 #[test]
 fn feed_adds_and_removes_providers_and_signals() {
-    let (mut cluster, mut feed) = (cluster_with_provider(), Feed::default());
+    let mut cluster = cluster_with_provider();
+    let mut feed = Feed::default();
     let namespaces = BTreeSet::from([NamespaceName::default_namespace()]);
     let mut next = |cluster: &Cluster| feed.advance(&cluster.state, &namespaces);
     assert!(

@@ -76,7 +76,8 @@ fn removed_prefix_is_released_only_when_nothing_is_inherited() {
 
 #[test]
 fn mesh_agents_receive_prefixes_only_when_they_change() {
-    let (mut cluster, mut feed) = (two_namespaces(), Feed::default());
+    let mut cluster = two_namespaces();
+    let mut feed = Feed::default();
     let mut has_prefixes = |cluster: &Cluster| {
         let changes = feed.advance(&cluster.state, &BTreeSet::from([ns("default")]));
         changes.iter().any(|change| matches!(change, MeshChange::PathPrefixes(_)))
@@ -94,7 +95,8 @@ fn api() -> SpiffeId {
 /// Returns a cluster with the namespaces `default` and `pay`.
 fn two_namespaces() -> Cluster {
     let mut cluster = Cluster::initialized();
-    let (id, settings) = (KeyId([77; 16]), NamespaceSettings::default());
+    let id = KeyId([77; 16]);
+    let settings = NamespaceSettings::default();
     let create = NamespaceCommand::Create { name: ns("pay"), id, settings, kek_wrapped: vec![6; 64] };
     cluster.execute(create).expect("created");
     cluster
@@ -109,7 +111,8 @@ fn assign(cluster: &mut Cluster, name: &str, prefixes: &[&str]) -> Result<(), Re
 fn create_entry(cluster: &mut Cluster, namespace: &str, path: &str) -> Result<(), Reason> {
     let body =
         EntryBody { selectors: vec!["unix:path:/srv/{x}/run".to_owned()], ..entry_body(path, ca::Parent::AnyAgent) };
-    let (namespace, name) = (ns(namespace), EntryName::parse("services").expect("valid name"));
+    let namespace = ns(namespace);
+    let name = EntryName::parse("services").expect("valid name");
     cluster.execute(EntryCommand::Create { namespace, name, body }).map(drop).map_err(|refusal| refusal.reason)
 }
 

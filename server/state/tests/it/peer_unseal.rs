@@ -17,7 +17,8 @@ const LEADER: NodeId = NodeId(1);
 fn cluster() -> Cluster {
     let mut cluster = Cluster::initialized();
     for number in 2..=4 {
-        let (id, secret_hash) = (TokenId([number; 16]), [number; 32]);
+        let id = TokenId([number; 16]);
+        let secret_hash = [number; 32];
         let expires = INIT_TIME.after(Millis::from_hours(1));
         cluster.execute(join_token(number, JoinKind::Node, expires)).expect("created");
         let info = NodeInfo {

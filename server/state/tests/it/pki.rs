@@ -72,7 +72,8 @@ fn settings(url: &str) -> CertificateIssuerSettings {
 }
 
 pub(crate) fn create_issuer(id: u8, chain: Option<Box<Chain>>) -> CertificateIssuerCommand {
-    let (subject, settings) = (Subject::parse("CN=Corp").expect("valid subject"), settings("http://pki.example.org"));
+    let subject = Subject::parse("CN=Corp").expect("valid subject");
+    let settings = settings("http://pki.example.org");
     CertificateIssuerCommand::Create { name: corp(), subject, settings, key: key(id), chain, imported_crl: None }
 }
 
@@ -113,7 +114,8 @@ fn set_profile(suffix: &str) -> CertificateProfileCommand {
 
 /// Returns a certificate from the first key that expires after `days`.
 pub(crate) fn signed(number: usize, name: &str, days: u64) -> SignedCertificate {
-    let (serial, names) = (serial(number), vec![CertificateName::parse(name).expect("valid name")]);
+    let serial = serial(number);
+    let names = vec![CertificateName::parse(name).expect("valid name")];
     SignedCertificate {
         serial,
         issuer_key: KEY,
@@ -131,7 +133,9 @@ fn issue(cluster: &mut Cluster, certificate: SignedCertificate) -> Result<(), Re
 }
 
 fn revoke(namespace: &str, number: usize, presented: Option<SignedCertificate>) -> CertificateCommand {
-    let (namespace, serial, reason) = (ns(namespace), serial(number), RevocationReason::KeyCompromise);
+    let namespace = ns(namespace);
+    let serial = serial(number);
+    let reason = RevocationReason::KeyCompromise;
     CertificateCommand::Revoke { namespace, serial, reason, presented: presented.map(Box::new) }
 }
 
@@ -338,7 +342,8 @@ fn wildcard_uri_gives_no_federated_id_and_no_denied_svid() {
 
 #[test]
 fn authority_rotation_allows_for_the_lifetime_of_jwt_svids() {
-    let (mut cluster, ttl) = (cluster(), Millis::from_hours(20));
+    let mut cluster = cluster();
+    let ttl = Millis::from_hours(20);
     let EntryCommand::Create { namespace, name, body } = create_entry("a", "example.org") else { unreachable!() };
     let long = EntryBody { jwt_svid_ttl: Some(ttl), ..body.clone() };
     run(&mut cluster, EntryCommand::Create { namespace: ns("pay"), name: name.clone(), body: long }).expect("created");
@@ -392,7 +397,8 @@ fn later_suffix_takes_its_names_from_entries_and_warns() {
 fn address_belongs_to_the_narrowest_range() {
     let set_range = |namespace: &str| {
         let ip_ranges = vec![IpRange::parse("172.1.0.0/16").expect("valid range")];
-        let (name, spec) = ("hosts".parse().expect("valid name"), Profile { ip_ranges, ..Profile::default() });
+        let name = "hosts".parse().expect("valid name");
+        let spec = Profile { ip_ranges, ..Profile::default() };
         CertificateProfileCommand::Set { namespace: ns(namespace), name, issuer: corp(), spec: Box::new(spec) }
     };
     let mut cluster = cluster();
@@ -677,7 +683,8 @@ fn imported_issuer_keeps_revocations_and_accepts_new_ones() {
     run(&mut cluster, revoke("pay", 8, nameless())).expect("revoked");
 
     // That serial number does not keep another issuer's certificate from being revoked.
-    let (mut other, other_key) = (create_issuer(2, Some(chain(200))), SpkiHash([2; 32]));
+    let mut other = create_issuer(2, Some(chain(200)));
+    let other_key = SpkiHash([2; 32]);
     let CertificateIssuerCommand::Create { name, .. } = &mut other else { unreachable!() };
     *name = CertificateIssuerName::parse("other").expect("valid name");
     run(&mut cluster, other).expect("created");

@@ -69,7 +69,8 @@ fn largest_change_is_audited_with_every_hash() {
 #[test]
 fn invalid_change_stores_nothing() {
     let mut cluster = Cluster::initialized();
-    let (full, oversized) = ("x".repeat(POLICY_BYTES_MAX), "x".repeat(POLICY_BYTES_MAX + 1));
+    let full = "x".repeat(POLICY_BYTES_MAX);
+    let oversized = "x".repeat(POLICY_BYTES_MAX + 1);
     let names: Vec<String> = (0..=POLICY_SET_BYTES_MAX / POLICY_BYTES_MAX).map(|number| format!("p{number}")).collect();
     let too_much: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), full.as_str())).collect();
     for (command, expected) in [

@@ -43,14 +43,17 @@ fn material() -> kms::WrappedMaterial {
 }
 
 fn create_key(cluster: &mut Cluster) {
-    let (namespace, name, algorithm) = (default_ns(), orders(), kms::Algorithm::Aes256Gcm);
+    let namespace = default_ns();
+    let name = orders();
+    let algorithm = kms::Algorithm::Aes256Gcm;
     let settings = kms::KeySettings::with_rotation_period(Some(Millis::from_hours(2)));
     let command = KeyCommand::Create { namespace, name, id: KEY, algorithm, settings, material: material() };
     cluster.execute(command).expect("creates");
 }
 
 fn rotation(expected_last_version: u32, cause: RotationCause) -> KeyCommand {
-    let (namespace, name) = (default_ns(), orders());
+    let namespace = default_ns();
+    let name = orders();
     KeyCommand::AddVersion { namespace, name, expected_last_version, cause, material: material() }
 }
 

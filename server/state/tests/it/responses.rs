@@ -28,11 +28,15 @@ pub(crate) const RULES: &[&str] = &["test", "other", "probing", "persistence", "
 pub(crate) fn enforcing() -> Cluster {
     let mut cluster = cluster_with_provider();
     for (number, name) in [(0x51, "a"), (0x52, "b"), (0x53, "c")] {
-        let (id, secret_hash, expires) = (TokenId([number; 16]), [number; 32], at(HOUR));
-        let (kind, allowed_namespaces) = (JoinKind::Agent(agent(name)), [NamespaceName::default_namespace()].into());
+        let id = TokenId([number; 16]);
+        let secret_hash = [number; 32];
+        let expires = at(HOUR);
+        let kind = JoinKind::Agent(agent(name));
+        let allowed_namespaces = [NamespaceName::default_namespace()].into();
         let create = JoinTokenCommand::Create { id, secret_hash, kind, expires, allowed_namespaces };
         cluster.execute(Command::JoinToken(create)).expect("token is created");
-        let (spki, expires) = (SpkiHash([number; 32]), at(24 * HOUR));
+        let spki = SpkiHash([number; 32]);
+        let expires = at(24 * HOUR);
         let redeem = AgentCommand::RedeemToken { token: id, secret_hash, spki, expires };
         cluster.propose(proposal(Principal::JoinToken, Command::Agent(redeem))).reply.expect("enrolls");
     }
@@ -46,7 +50,8 @@ pub(crate) fn principal(text: &str) -> Principal {
 
 /// Enrolls `operators/bob`, who has no role.
 pub(crate) fn enroll_bob(cluster: &mut Cluster) {
-    let (name, spki) = (OperatorName::parse("bob").expect("valid name"), SpkiHash([0x61; 32]));
+    let name = OperatorName::parse("bob").expect("valid name");
+    let spki = SpkiHash([0x61; 32]);
     let enroll = OperatorCommand::Enroll { name, spki, expires: at(24 * HOUR) };
     cluster.execute(Command::Operator(enroll)).expect("enrolls");
 }
@@ -197,7 +202,8 @@ fn banned_agent_is_no_second_source() {
 #[test]
 fn protected_principals_are_never_contained() {
     let mut cluster = enforcing();
-    let (foreign, node) = ("spiffe://other.org/ns/default/api", "spiffe://example.org/chancery/node");
+    let foreign = "spiffe://other.org/ns/default/api";
+    let node = "spiffe://example.org/chancery/node";
     for subject in ["nodes/1", "agents/a", "identityProviders/corp", "operators/root", "seal", foreign, node] {
         assert_eq!(state_after(&mut cluster, subject, NODES), "skipped", "{subject}");
     }
@@ -218,7 +224,8 @@ fn user_is_contained_only_while_a_break_glass_admin_can_undo_it() {
 
 #[test]
 fn operator_that_becomes_a_break_glass_admin_is_released() {
-    let (mut cluster, bob) = (enforcing(), principal("operators/bob"));
+    let mut cluster = enforcing();
+    let bob = principal("operators/bob");
     enroll_bob(&mut cluster);
     alert(&mut cluster, 0, "operators/bob", NODES, "quarantine");
     assert!(cluster.state.is_quarantined_by_response(&bob));
@@ -261,7 +268,8 @@ fn credential_is_revoked_before_its_identity_is_quarantined() {
 
 #[test]
 fn revoked_credential_outlasts_its_response_unless_that_is_undone() {
-    let (mut cluster, credentials) = (enforcing(), ["aws:A", "aws:B", "jwt:01"]);
+    let mut cluster = enforcing();
+    let credentials = ["aws:A", "aws:B", "jwt:01"];
     let [lasting, mistake, _] = credentials.map(|credential| alert_about(&mut cluster, API, credential, "revoke"));
     undo(&mut cluster, mistake).expect("undone");
     assert_eq!(credentials.map(|name| cluster.state.is_revoked_by_response(name)), [true, false, true]);
@@ -434,7 +442,8 @@ fn audit_record_describes_the_response() {
     let start = Command::Response(ResponseCommand::Start(id));
     let leaf = cluster.propose(proposal(Principal::Node(NodeId(1)), start)).record.expect("is audited");
     let leaf = String::from_utf8(leaf.bytes).expect("JSON");
-    let (resource, finding) = (format!("responses/{id}"), format!("findings/{id}"));
+    let resource = format!("responses/{id}");
+    let finding = format!("findings/{id}");
     for text in [resource.as_str(), finding.as_str(), API, "isolate", "agents", "active"] {
         assert!(leaf.contains(text), "{text} in {leaf}");
     }

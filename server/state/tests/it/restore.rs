@@ -44,7 +44,9 @@ fn populated_cluster() -> Cluster {
 }
 
 fn rotate(cluster: &mut Cluster, expect_last: u32) -> Result<Reply, Refusal> {
-    let (namespace, name, material) = (default_ns(), orders(), kms::WrappedMaterial::symmetric(vec![7; 81]));
+    let namespace = default_ns();
+    let name = orders();
+    let material = kms::WrappedMaterial::symmetric(vec![7; 81]);
     let cause = RotationCause::Operator;
     cluster.execute(KeyCommand::AddVersion { namespace, name, expected_last_version: expect_last, cause, material })
 }
@@ -71,7 +73,8 @@ fn restore_as_compromised_starts_a_recovery() {
 #[test]
 fn restore_invalidates_old_nodes_and_tokens() {
     let mut cluster = populated_cluster();
-    let (trust, bundle) = (cluster.state.trust_sequence(), cluster.state.bundle_sequence());
+    let trust = cluster.state.trust_sequence();
+    let bundle = cluster.state.bundle_sequence();
     let outcome = propose_restore(&mut cluster, open_generation_command(2, Some(QuarantineReason::NoLog)));
     assert_eq!(outcome.reply, Ok(Reply::Node(NodeId(NODE_ID_STEP))));
     let leaf = String::from_utf8_lossy(&outcome.record.expect("audit record").bytes).into_owned();
@@ -217,7 +220,8 @@ fn restore_moves_time_backward_only_to_a_trusted_clock() {
 fn restore_cancels_root_key_rotation() {
     let mut cluster = populated_cluster();
     cluster.execute(RootKeyCommand::Rotate { quorum: Some(vec![1]) }).expect("begin root key rotation");
-    let (epoch, id) = (2, RootId([1; 16]));
+    let epoch = 2;
+    let id = RootId([1; 16]);
     let stage = proposal(Principal::Node(NodeId(1)), Command::RootKey(RootKeyCommand::Stage { epoch, id }));
     cluster.propose(stage).reply.expect("stage root key");
     propose_restore(&mut cluster, open_generation_command(2, None)).reply.expect("opens");

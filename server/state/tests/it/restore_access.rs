@@ -53,7 +53,8 @@ fn quarantined_provider_rejects_users_until_it_is_set() {
 #[test]
 fn agents_get_no_policies_for_a_quarantined_namespace() {
     let mut restored = restore(&populated().state, Some(QuarantineReason::NoLog));
-    let (mut feed, namespaces) = (Feed::default(), BTreeSet::from([default_ns()]));
+    let mut feed = Feed::default();
+    let namespaces = BTreeSet::from([default_ns()]);
     let has_policies = |change: &MeshChange| matches!(change, MeshChange::Policies(Some(_), Some(_)));
     assert!(!feed.advance(&restored.state, &namespaces).iter().any(has_policies));
     restored.execute(NamespaceCommand::Release { name: default_ns() }).expect("released");
@@ -80,7 +81,9 @@ fn create_token(cluster: &mut Cluster, actor: Principal, id: TokenId, principal:
 }
 
 fn report_risk(cluster: &mut Cluster, second: u64, risk: RiskLevel) {
-    let (id, kind, subjects) = (second.to_string(), "test".to_owned(), [alice()].into());
+    let id = second.to_string();
+    let kind = "test".to_owned();
+    let subjects = [alice()].into();
     let event = SecurityEvent { id, kind, time: at(second), subjects, change: Some(SignalChange::Risk(risk)) };
     send(cluster, 10, SignalCommand::Receive { provider: corp(), event }).expect("accepted");
 }

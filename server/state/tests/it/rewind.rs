@@ -55,8 +55,10 @@ fn operator(name: &str) -> OperatorName {
 
 /// Creates rows in many tables at cluster time. They are named `name` and identified by `id`, and most last for a day.
 fn populate(cluster: &mut Cluster, name: &str, id: u8) {
-    let (now, namespace) = (cluster.state.time(), default_ns());
-    let (expires, second) = (now.after(DAY), now.since(INIT_TIME).0 / 1_000);
+    let now = cluster.state.time();
+    let namespace = default_ns();
+    let expires = now.after(DAY);
+    let second = now.since(INIT_TIME).0 / 1_000;
     let admin = OperatorCommand::Enroll { name: operator("root"), spki: SpkiHash([5; 32]), expires };
     run(cluster, admin);
     run(cluster, OperatorCommand::Enroll { name: operator(name), spki: SpkiHash([id; 32]), expires });
@@ -67,11 +69,14 @@ fn populate(cluster: &mut Cluster, name: &str, id: u8) {
 
     run(cluster, join_token(id, JoinKind::Agent(edge()), now.after(HOUR)));
     run(cluster, join_token(id + 1, JoinKind::Agent(agent(name)), now.after(HOUR)));
-    let (token, secret_hash, spki) = (TokenId([id + 1; 16]), [id + 1; 32], SpkiHash([id + 1; 32]));
+    let token = TokenId([id + 1; 16]);
+    let secret_hash = [id + 1; 32];
+    let spki = SpkiHash([id + 1; 32]);
     let redeem = AgentCommand::RedeemToken { token, secret_hash, spki, expires };
     cluster.propose(proposal(Principal::JoinToken, redeem.into())).reply.expect("enrolls");
     let body = entry_body(&format!("/ns/default/{name}"), ca::Parent::Agent(agent(name)));
-    let (entry, body) = (EntryName::parse(name).expect("valid name"), EntryBody { expires: Some(expires), ..body });
+    let entry = EntryName::parse(name).expect("valid name");
+    let body = EntryBody { expires: Some(expires), ..body };
     run(cluster, EntryCommand::Create { namespace: namespace.clone(), name: entry, body });
     run(cluster, revocation_command(&format!("spiffe://example.org/ns/default/{name}"), RevocationAction::Revoke));
     publish_authority(cluster, id, now).expect("publishes");
@@ -86,21 +91,25 @@ fn populate(cluster: &mut Cluster, name: &str, id: u8) {
     };
     run(cluster, LoginRoleCommand::Set { name: role.clone(), settings: Box::new(settings) });
     let principal = cluster.state.login_role_principal(&role).expect("the role exists");
-    let (authentication, origin) = (Authentication::login_role(), TokenOrigin::FixedToken);
+    let authentication = Authentication::login_role();
+    let origin = TokenOrigin::FixedToken;
     let grant = TokenGrant { secret_hash, principal: principal.clone(), authentication, origin, expires };
     let child =
         TokenGrant { origin: TokenOrigin::Parent(TokenId([id; 16])), expires: now.after(HOUR), ..grant.clone() };
     run(cluster, AccessTokenCommand::Create { id: TokenId([id; 16]), token: Box::new(grant) });
-    let (max_expires, child) = (now.after(Millis::from_hours(2)), Box::new(child));
+    let max_expires = now.after(Millis::from_hours(2));
+    let child = Box::new(child);
     let renewable = AccessTokenCommand::CreateRenewable { id: token, token: child, ttl: HOUR, max_expires };
     cluster.execute_as(principal, renewable).reply.expect("creates a child token");
     scim::create(cluster, name, name, "").expect("provisions");
     send(cluster, second, scim::update(name, None, Some(false))).expect("deactivates");
 
     for (name, id) in [(key(name), id), (key(&format!("{name}-unused")), id + 1)] {
-        let (settings, material) =
-            (kms::KeySettings::with_rotation_period(Some(DAY)), kms::WrappedMaterial::symmetric(vec![1; 64]));
-        let (namespace, id, algorithm) = (namespace.clone(), KeyId([id; 16]), kms::Algorithm::Aes256Gcm);
+        let settings = kms::KeySettings::with_rotation_period(Some(DAY));
+        let material = kms::WrappedMaterial::symmetric(vec![1; 64]);
+        let namespace = namespace.clone();
+        let id = KeyId([id; 16]);
+        let algorithm = kms::Algorithm::Aes256Gcm;
         run(cluster, KeyCommand::Create { namespace, name, id, algorithm, settings, material });
     }
     run(cluster, KeyCommand::DisableAndDestroy { namespace: namespace.clone(), name: key(&format!("{name}-unused")) });
@@ -114,7 +123,8 @@ fn populate(cluster: &mut Cluster, name: &str, id: u8) {
 
     alert(cluster, second, &format!("{API}-{name}"), NODES, "quarantine");
     run(cluster, detection::window(name, WindowKind::Maintenance, now.after(HOUR), HOUR));
-    let (check, text) = (CheckName::parse("key-rotation").expect("valid name"), name.to_owned());
+    let check = CheckName::parse("key-rotation").expect("valid name");
+    let text = name.to_owned();
     let exception = ComplianceException { check, resource: None, owner: text.clone(), reason: text, expires };
     let name = ExceptionName::parse(name).expect("valid name");
     run(cluster, ComplianceCommand::CreateException { name, exception });
@@ -122,7 +132,8 @@ fn populate(cluster: &mut Cluster, name: &str, id: u8) {
 
 /// Describes each MessagePack integer in the snapshot that is a time from `start` until 20 years later.
 fn times_from(cluster: &Cluster, start: Time) -> Vec<String> {
-    let (bytes, range) = (snapshot_bytes(&cluster.state), start..start.after(Millis::from_days(7_300)));
+    let bytes = snapshot_bytes(&cluster.state);
+    let range = start..start.after(Millis::from_days(7_300));
     let times = bytes.windows(9).enumerate().filter_map(|(offset, window)| {
         let time = Time(u64::from_be_bytes(window.strip_prefix(&[0xcf])?.try_into().ok()?));
         let field = String::from_utf8_lossy(bytes.get(offset.saturating_sub(24)..offset)?);
@@ -162,7 +173,8 @@ fn destruction_times(cluster: &Cluster, name: &str) -> [Option<Time>; 2] {
 fn reset_leaves_no_time_in_the_future_and_extends_nothing() {
     let mut cluster = enforcing();
     populate(&mut cluster, "before", 0x10);
-    let (expected, destructions) = (deadlines(&cluster, "before", 0x10), destruction_times(&cluster, "before"));
+    let expected = deadlines(&cluster, "before", 0x10);
+    let destructions = destruction_times(&cluster, "before");
     jump(&mut cluster, ELEVEN_YEARS);
     populate(&mut cluster, "during", 0x20);
     let horizon = INIT_TIME.after(ENROLLMENT_TTL_MAX).after(DAY);
@@ -203,7 +215,9 @@ fn reset_after_a_small_jump_keeps_earlier_deadlines() {
 /// The downtime is a later jump that is long enough to explain the error.
 #[test]
 fn downtime_does_not_hide_an_earlier_wrong_jump() {
-    let (mut cluster, error, expires) = (enforcing(), Millis::from_hours(3), INIT_TIME.after(DAY));
+    let mut cluster = enforcing();
+    let error = Millis::from_hours(3);
+    let expires = INIT_TIME.after(DAY);
     run(&mut cluster, OperatorCommand::Enroll { name: operator("before"), spki: SpkiHash([0x10; 32]), expires });
     jump(&mut cluster, error);
     populate(&mut cluster, "during", 0x20);
@@ -219,9 +233,11 @@ fn downtime_does_not_hide_an_earlier_wrong_jump() {
 
 #[test]
 fn reset_corrects_an_entry_whose_expiry_was_updated() {
-    let (mut cluster, error) = (enforcing(), Millis::from_hours(2));
+    let mut cluster = enforcing();
+    let error = Millis::from_hours(2);
     populate(&mut cluster, "before", 0x10);
-    let (name, expires) = (EntryName::parse("before").expect("valid name"), cluster.state.time().after(HOUR));
+    let name = EntryName::parse("before").expect("valid name");
+    let expires = cluster.state.time().after(HOUR);
     jump(&mut cluster, error);
     let body = entry_body("/ns/default/before", ca::Parent::Agent(agent("before")));
     let body = EntryBody { expires: Some(expires.after(error)), ..body };
@@ -236,7 +252,8 @@ fn unconfirmed_jump_deletes_and_ends_nothing() {
     populate(&mut cluster, "before", 0x10);
     jump(&mut cluster, ELEVEN_YEARS);
     let due = |cluster: &Cluster| {
-        let (state, now) = (&cluster.state, cluster.state.time());
+        let state = &cluster.state;
+        let now = cluster.state.time();
         [
             state.bindings_due(now).next().is_some(),
             state.entries_due(now).next().is_some(),

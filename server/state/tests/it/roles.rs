@@ -31,7 +31,8 @@ pub(crate) fn create_group(name: &str, members: &[&str]) -> GroupCommand {
 }
 
 pub(crate) fn update_group(name: &str, add: &[&str], remove: &[&str]) -> GroupCommand {
-    let (add, remove) = (parse_members(add), parse_members(remove));
+    let add = parse_members(add);
+    let remove = parse_members(remove);
     GroupCommand::Update { name: group(name), add, remove, description: None }
 }
 
@@ -44,7 +45,8 @@ fn parse_members(members: &[&str]) -> BTreeSet<Member> {
 }
 
 fn enroll(cluster: &mut Cluster, name: &str, key: u8) {
-    let (name, expires) = (OperatorName::parse(name).expect("valid name"), INIT_TIME.after(Millis::from_days(1)));
+    let name = OperatorName::parse(name).expect("valid name");
+    let expires = INIT_TIME.after(Millis::from_days(1));
     cluster.execute(OperatorCommand::Enroll { name, spki: SpkiHash([key; 32]), expires }).expect("enrolled");
 }
 
@@ -81,7 +83,9 @@ fn records_show_access_gained_through_a_group() {
 #[test]
 fn invalid_grants_are_refused() {
     let mut cluster = Cluster::initialized();
-    let (invalid, missing, hour) = (Some(Reason::InvalidArgument), Some(Reason::NotFound), Some(Millis::from_hours(1)));
+    let invalid = Some(Reason::InvalidArgument);
+    let missing = Some(Reason::NotFound);
+    let hour = Some(Millis::from_hours(1));
     let too_long = Some(Millis(2 * BINDING_TTL_MAX.0));
     for (text, ttl, expected) in [
         ("operators/root key-decrypter namespaces/default/labels/env=prod", hour, None),
@@ -113,7 +117,8 @@ fn invalid_grants_are_refused() {
 fn expired_binding_is_ignored_and_then_pruned() {
     let mut cluster = Cluster::initialized();
     let grant = binding(&format!("{WORKLOAD} key-user namespaces/default"));
-    let (early, late) = (INIT_TIME.after(Millis::from_secs(60)), INIT_TIME.after(Millis::from_secs(120)));
+    let early = INIT_TIME.after(Millis::from_secs(60));
+    let late = INIT_TIME.after(Millis::from_secs(120));
     let prune = |cluster: &mut Cluster| {
         let command = Command::Role(RoleCommand::Prune(grant.clone()));
         refusal_reason(cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply)

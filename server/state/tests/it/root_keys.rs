@@ -129,7 +129,8 @@ fn activation_must_rewrap_every_namespace() {
     stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
     confirm(&mut cluster, NODE_1, 2, FIRST_ROOT).expect("confirm root key");
     let settings = NamespaceSettings::default();
-    let (name, id) = (ns("late"), KeyId([0x33; 16]));
+    let name = ns("late");
+    let id = KeyId([0x33; 16]);
     cluster
         .execute(NamespaceCommand::Create { name, id, settings, kek_wrapped: vec![1; 81] })
         .expect("create namespace");

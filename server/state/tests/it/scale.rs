@@ -18,7 +18,9 @@ fn agent(number: u8) -> AgentName {
 }
 
 fn enroll(cluster: &mut Cluster, number: u8) -> Result<(), Reason> {
-    let (id, secret_hash, expires) = (TokenId([number; 16]), [number; 32], INIT_TIME.after(Millis::from_hours(1)));
+    let id = TokenId([number; 16]);
+    let secret_hash = [number; 32];
+    let expires = INIT_TIME.after(Millis::from_hours(1));
     let kind = JoinKind::Agent(agent(number));
     let create = JoinTokenCommand::Create { id, secret_hash, kind, expires, allowed_namespaces: Vec::new() };
     execute(cluster, Command::JoinToken(create))?;
@@ -33,7 +35,8 @@ fn execute(cluster: &mut Cluster, command: Command) -> Result<(), Reason> {
 
 fn entry(name: &str, parent: Parent) -> Command {
     let body = entry_body(&format!("/ns/default/{name}"), parent);
-    let (namespace, name) = (NamespaceName::default_namespace(), EntryName::parse(name).expect("valid name"));
+    let namespace = NamespaceName::default_namespace();
+    let name = EntryName::parse(name).expect("valid name");
     Command::Entry(EntryCommand::Create { namespace, name, body })
 }
 

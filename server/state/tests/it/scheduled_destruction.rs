@@ -30,7 +30,8 @@ fn create(namespace: &str, name: &str, id: KeyId, settings: KeySettings) -> Comm
 }
 
 fn rotate(expect_last: u32) -> Command {
-    let (cause, material) = (kms::RotationCause::Operator, WrappedMaterial::symmetric(vec![0x92; 81]));
+    let cause = kms::RotationCause::Operator;
+    let material = WrappedMaterial::symmetric(vec![0x92; 81]);
     Command::Key(KeyCommand::AddVersion {
         namespace: ns("default"),
         name: orders(),
@@ -111,7 +112,8 @@ fn version_is_destroyed_after_waiting_period() {
         (0, Some(Reason::NotDue))
     );
     cluster.advance_to(due_at);
-    let (name, namespace) = (orders(), ns("default"));
+    let name = orders();
+    let namespace = ns("default");
     let first = cluster.state.destructions_due(due_at).next();
     assert_eq!(first, Some(DestructionDue::Key { namespace: &namespace, name: &name, version: Some(1) }));
     cluster.state.check().expect("consistent");
@@ -276,7 +278,8 @@ fn partial_time_reset_leaves_jump_unconfirmed() {
 fn waiting_period_starts_at_later_clock() {
     let mut cluster = cluster_with_key();
     let requested_at = INIT_TIME.after(Millis::from_days(40));
-    let (command, days) = (destroy(Some(1)), Millis::from_days(7));
+    let command = destroy(Some(1));
+    let days = Millis::from_days(7);
     let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
     let request = state::Proposal { at: requested_at, preconditions, ..proposal(crate::common::root(), command) };
     cluster.propose(request).reply.expect("scheduled");
@@ -371,7 +374,8 @@ fn due_key_supersedes_its_due_versions() {
     cluster.execute(set_enabled(None, false)).expect("disabled");
     cluster.execute(destroy(None)).expect("scheduled");
     cluster.advance_to(INIT_TIME.after(Millis::from_days(8)));
-    let (name, namespace) = (orders(), ns("default"));
+    let name = orders();
+    let namespace = ns("default");
     let destructions: Vec<_> = cluster.state.destructions_due(cluster.state.time()).collect();
     assert_eq!(destructions, [DestructionDue::Key { namespace: &namespace, name: &name, version: None }]);
     execute_destruction(&mut cluster, None).expect("destroyed");
@@ -563,7 +567,9 @@ fn root_rotation_skips_destroyed_namespace() {
         Command::Key(KeyCommand::SetEnabled { namespace: ns("pay"), name: cards, version: None, enabled: false });
     cluster.execute(disable).expect("disabled");
     cluster.execute(destroy_now).expect("destroy immediately");
-    let (node, epoch, id) = (NodeId(1), 2, RootId([1; 16]));
+    let node = NodeId(1);
+    let epoch = 2;
+    let id = RootId([1; 16]);
     cluster.execute(RootKeyCommand::Rotate { quorum: None }).expect("begin root key rotation");
     let keks_wrapped = vec![(ns("default"), vec![0xaa; 81])];
     for command in [

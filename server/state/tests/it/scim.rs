@@ -17,7 +17,8 @@ use crate::mesh::Feed;
 use crate::signals::{at, cluster_with_provider, corp, jump_to, rejection, send};
 
 pub(crate) fn create(cluster: &mut Cluster, id: &str, name: &str, external_id: &str) -> Result<(), Refusal> {
-    let (user_name, external_id) = (Some(name.to_owned()), Some(external_id.to_owned()));
+    let user_name = Some(name.to_owned());
+    let external_id = Some(external_id.to_owned());
     let change = ScimUserChange { user_name, external_id, ..ScimUserChange::default() };
     send(cluster, 0, ScimCommand::CreateUser { provider: corp(), id: id.to_owned(), change })
 }
@@ -128,7 +129,9 @@ fn a_new_user_inherits_no_roles_with_a_name_that_remains_an_external_id() {
 
 #[test]
 fn another_spelling_has_no_provisioned_groups_if_case_matters() {
-    let (mut cluster, mut feed, namespaces) = (cluster_with_mapping(), Feed::default(), [default_ns()].into());
+    let mut cluster = cluster_with_mapping();
+    let mut feed = Feed::default();
+    let namespaces = [default_ns()].into();
     feed.advance(&cluster.state, &namespaces);
     assert!(is_in_eng(&cluster, "alice"));
     assert_eq!(set_case_rule(&mut cluster, Some(false)), None);

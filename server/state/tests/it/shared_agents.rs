@@ -23,7 +23,9 @@ fn settings(selectors: &str) -> NamespaceSettings {
 fn cluster(pay: &str, evil: &str) -> Cluster {
     let mut cluster = Cluster::initialized();
     for (number, name, selectors) in [(1, "pay", pay), (2, "evil", evil)] {
-        let (id, kek_wrapped, settings) = (KeyId([number; 16]), vec![number; 64], settings(selectors));
+        let id = KeyId([number; 16]);
+        let kek_wrapped = vec![number; 64];
+        let settings = settings(selectors);
         cluster.execute(NamespaceCommand::Create { name: ns(name), id, settings, kek_wrapped }).expect("created");
     }
     cluster.grant_deliverer("edge", &ns("pay"));
@@ -31,7 +33,8 @@ fn cluster(pay: &str, evil: &str) -> Cluster {
 }
 
 fn grant(principal: &str, scope: &str) -> Command {
-    let (principal, scope) = (Principal::parse(principal).expect("valid"), Scope::parse(scope).expect("valid"));
+    let principal = Principal::parse(principal).expect("valid");
+    let scope = Scope::parse(scope).expect("valid");
     RoleCommand::Grant(Binding { principal, role: Role::Deliverer, scope }).into()
 }
 
@@ -74,10 +77,13 @@ fn body(namespace: &str) -> EntryBody {
 
 #[test]
 fn no_route_shares_an_agent_between_namespaces_that_overlap() {
-    let (id, kind, expires) = (TokenId([1; 16]), JoinKind::Agent(edge()), INIT_TIME.after(Millis::from_hours(1)));
+    let id = TokenId([1; 16]);
+    let kind = JoinKind::Agent(edge());
+    let expires = INIT_TIME.after(Millis::from_hours(1));
     let token =
         JoinTokenCommand::Create { id, secret_hash: [1; 32], kind, expires, allowed_namespaces: vec![ns("evil")] };
-    let (own, other) = (|| grant("agents/edge", "namespaces/evil"), || grant("groups/fleet", "namespaces/evil"));
+    let own = || grant("agents/edge", "namespaces/evil");
+    let other = || grant("groups/fleet", "namespaces/evil");
     let separate = || vec![update("pay", settings("unix:uid:1")), update("evil", settings("unix:uid:2")), own()];
     let routes = [
         (vec![], own()),
@@ -135,7 +141,8 @@ fn trusted_namespace_cannot_have_its_own_admin_on_a_shared_agent() {
             let trusted = NamespaceSettings { trusted_on_shared_agents: true, ..settings("") };
             cluster.execute(update(name, trusted)).expect("trusted");
         }
-        let (share, principal) = (grant("agents/edge", "namespaces/evil"), crate::common::root());
+        let share = grant("agents/edge", "namespaces/evil");
+        let principal = crate::common::root();
         let binding = Binding { principal, role, scope: Scope::Namespace(ns("evil")) };
         cluster.execute(RoleCommand::Grant(binding.clone())).expect("it has no shared agent yet");
         assert_eq!(refusal_reason(cluster.execute(share.clone())), REFUSED);

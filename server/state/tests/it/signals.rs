@@ -56,12 +56,15 @@ fn user(name: &str) -> Principal {
 }
 
 fn jwt(sub: &str, second: u64) -> Authentication {
-    let (kind, authenticated_at) = (CredentialKind::Jwt, Some(at(second)));
+    let kind = CredentialKind::Jwt;
+    let authenticated_at = Some(at(second));
     Authentication { kind, authenticated_at, subject_ids: vec![sub.to_owned()], ..Authentication::default() }
 }
 
 fn event_about(subjects: &[Principal], id: &str, second: u64, change: SignalChange) -> SignalCommand {
-    let (id, kind, subjects) = (id.to_owned(), "test".to_owned(), subjects.iter().cloned().collect());
+    let id = id.to_owned();
+    let kind = "test".to_owned();
+    let subjects = subjects.iter().cloned().collect();
     let event = SecurityEvent { id, kind, time: at(second), subjects, change: Some(change) };
     SignalCommand::Receive { provider: corp(), event }
 }
@@ -78,7 +81,8 @@ fn alice(cluster: &Cluster) -> Signals {
 #[test]
 fn replayed_and_late_events_do_not_undo_newer_ones() {
     let mut cluster = cluster_with_provider();
-    let (low, high) = (SignalChange::Risk(RiskLevel::Low), SignalChange::Risk(RiskLevel::High));
+    let low = SignalChange::Risk(RiskLevel::Low);
+    let high = SignalChange::Risk(RiskLevel::High);
     for (id, second, change, expected) in [
         ("a", 10, low, RiskLevel::Low),
         ("b", 10, high, RiskLevel::High),

@@ -42,7 +42,10 @@ fn simulator_and_cluster_agree() {
     let mut cluster = enforcing();
     configure(&mut cluster, RULES, 2);
     let name = WindowName::parse("red-team").expect("valid name");
-    let (kind, subject, start, end) = (WindowKind::Drill, API.to_owned(), at(2 * HOUR), at(4 * HOUR));
+    let kind = WindowKind::Drill;
+    let subject = API.to_owned();
+    let start = at(2 * HOUR);
+    let end = at(4 * HOUR);
     let window = Window { kind, subject, rules: BTreeSet::new(), start, end, reason: String::new() };
     let create = DetectionCommand::CreateWindow { name: name.clone(), window: window.clone() };
     cluster.execute(Command::Detection(create)).expect("creates the drill");
@@ -59,7 +62,8 @@ fn simulator_and_cluster_agree() {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (seed >> 33) as usize % count
     };
-    let (mut second, mut repeats) = (0, 0);
+    let mut second = 0;
+    let mut repeats = 0;
     for number in 0..402 {
         // The last alerts come after a quiet day.
         let next = second + if number < 400 { PAUSES[random(PAUSES.len())] } else { 25 * HOUR };
@@ -67,7 +71,8 @@ fn simulator_and_cluster_agree() {
             reconcile(&mut cluster, due);
         }
         second = next;
-        let (rule, subject) = (["probing", "persistence"][random(2)], SUBJECTS[random(SUBJECTS.len())]);
+        let rule = ["probing", "persistence"][random(2)];
+        let subject = SUBJECTS[random(SUBJECTS.len())];
         let source = if number < 400 { SOURCES[random(SOURCES.len())] } else { NODES };
         let alert = new_alert(second, rule, subject, source, STEPS[random(STEPS.len())]);
         let is_new = simulator.report(&alert, at(second)).is_some();

@@ -32,7 +32,8 @@ fn sample_state() -> State {
         Command::Agent(AgentCommand::RedeemToken { token: TokenId([1; 16]), secret_hash: [1; 32], spki, expires });
     cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("enrolled");
     let body = entry_body("/ns/default/api", ca::Parent::Agent(agent.clone()));
-    let (namespace, name) = (NamespaceName::default_namespace(), EntryName::parse("api").expect("valid name"));
+    let namespace = NamespaceName::default_namespace();
+    let name = EntryName::parse("api").expect("valid name");
     cluster.execute(EntryCommand::Create { namespace, name, body }).expect("create entry");
     cluster.execute(AgentCommand::Revoke { name: agent, ban: true }).expect("revoked");
     let report = NodeReport { audit_size: 3, audit_root: [0x0b; 32], ..node_report(NodeId(1), INIT_TIME) };
@@ -43,7 +44,8 @@ fn sample_state() -> State {
 /// Comparing hashes or bytes cannot find a field that is never written.
 #[test]
 fn optional_fields_of_a_key_are_stored() {
-    let (state, name) = (sample_state(), KeyName::parse("orders").expect("valid name"));
+    let state = sample_state();
+    let name = KeyName::parse("orders").expect("valid name");
     let mut key = state.key(&NamespaceName::default_namespace(), &name).expect("exists").clone();
     key.exposed_through = 1;
     key.description = "Orders".to_owned();

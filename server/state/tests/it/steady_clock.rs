@@ -50,7 +50,8 @@ impl Machines {
     }
 
     fn report(&mut self, index: usize) {
-        let (node, sample) = (NodeId(index as u64 + 1), self.sample(index));
+        let node = NodeId(index as u64 + 1);
+        let sample = self.sample(index);
         let clock = &mut self.nodes[index].0;
         clock.observe(&self.cluster.state, sample);
         let report = NodeReport { steady: clock.report(sample), ..node_report(node, sample.wall) };
@@ -112,7 +113,8 @@ fn clocks_that_are_ahead_expire_credentials_but_are_adopted_only_when_confirmed(
 #[test]
 fn small_step_is_followed_and_undone_but_time_never_goes_below_the_truth() {
     let mut machines = Machines::start();
-    let (step, wait) = (Millis(20 * MINUTE.0), Millis(11 * MINUTE.0));
+    let step = Millis(20 * MINUTE.0);
+    let wait = Millis(11 * MINUTE.0);
     machines.set_clocks(3, ClockOffset::Ahead(step));
     machines.run(wait);
     assert_eq!((machines.status(0), machines.error().is_some()), (ClockStatus::Correct, true));

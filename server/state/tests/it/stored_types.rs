@@ -30,7 +30,8 @@ fn attributes(all: &[Attribute], name: &str) -> String {
 fn describe_fields(fields: &Fields) -> Vec<String> {
     let describe = |field: &syn::Field| {
         let name = field.ident.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
-        let (serde, ty) = (attributes(&field.attrs, "serde"), source(&field.ty));
+        let serde = attributes(&field.attrs, "serde");
+        let ty = source(&field.ty);
         assert!(
             !ty.starts_with("Option<Option<") || serde.contains("deserialize_with"),
             "`{name}{ty}` would decode `Some(None)` as `None`: see kms/core/src/nested_option.rs"
@@ -62,7 +63,8 @@ fn collect(package: &'static str, dir: &Path, definitions: &mut Definitions) {
                 Item::Struct(item) => (&item.ident, &item.attrs, describe_fields(&item.fields)),
                 Item::Enum(item) => {
                     let describe = |variant: &syn::Variant| {
-                        let (serde, fields) = (attributes(&variant.attrs, "serde"), describe_fields(&variant.fields));
+                        let serde = attributes(&variant.attrs, "serde");
+                        let fields = describe_fields(&variant.fields);
                         format!("{serde}{}({})", variant.ident, fields.join(", ")).replace("()", "")
                     };
                     (&item.ident, &item.attrs, item.variants.iter().map(describe).collect())

@@ -68,8 +68,10 @@ fn cluster_with_root() -> (Cluster, SpkiHash) {
 #[test]
 fn only_an_explicit_choice_changes_the_root() {
     let (mut cluster, authority) = cluster_with_root();
-    let (same, other) = (chain(&["rsa-issuer", "ec-root"]), chain(&["pss", "root"]));
-    let (own, published) = (cluster.state.bundle().expect("some"), cluster.state.published_bundle().expect("some"));
+    let same = chain(&["rsa-issuer", "ec-root"]);
+    let other = chain(&["pss", "root"]);
+    let own = cluster.state.bundle().expect("some");
+    let published = cluster.state.published_bundle().expect("some");
     assert_eq!(published.roots, [own.roots, vec![same.root().to_vec()]].concat());
     assert_eq!(cluster.state.authority_chain(&authority).last().map(Vec::as_slice), Some(same.certificate()));
 

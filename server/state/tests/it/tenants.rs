@@ -28,7 +28,8 @@ fn cluster_with_tenants() -> Cluster {
 
 fn with_tenants(mut cluster: Cluster) -> Cluster {
     for (number, name) in (1..).zip(TENANTS) {
-        let (id, kek_wrapped) = (KeyId([number; 16]), vec![number; 64]);
+        let id = KeyId([number; 16]);
+        let kek_wrapped = vec![number; 64];
         let settings =
             NamespaceSettings { trusted_on_shared_agents: cluster.state.version() >= 4, ..lenient_settings() };
         cluster.execute(NamespaceCommand::Create { name: ns(name), id, settings, kek_wrapped }).expect("created");
@@ -64,8 +65,10 @@ fn body(namespace: &NamespaceName, number: u8) -> EntryBody {
 
 /// Builds the namespace command selected by `verb`. Verb 0 creates a key. The command may be refused.
 fn build_command(state: &State, namespace: NamespaceName, key: &str, (verb, number): (u8, u8)) -> Command {
-    let (name, alias) = (KeyName::parse(key).expect("valid name"), AliasName::parse("current").expect("valid name"));
-    let (entry, body) = (EntryName::parse(key).expect("valid name"), body(&namespace, number));
+    let name = KeyName::parse(key).expect("valid name");
+    let alias = AliasName::parse("current").expect("valid name");
+    let entry = EntryName::parse(key).expect("valid name");
+    let body = body(&namespace, number);
     let version = number.is_multiple_of(2).then_some(1);
     let expect_last = state.key(&namespace, &name).map_or(0, |key| key.last_version);
     let material = WrappedMaterial::symmetric(vec![number; 81]);
@@ -75,7 +78,8 @@ fn build_command(state: &State, namespace: NamespaceName, key: &str, (verb, numb
         0 => {
             let rotating = KeySettings::with_rotation_period(Some(Millis::from_hours(2)));
             let settings = KeySettings { waiting_period: Some(Millis::ZERO), ..rotating };
-            let (id, algorithm) = (KeyId([number; 16]), Algorithm::Aes256Gcm);
+            let id = KeyId([number; 16]);
+            let algorithm = Algorithm::Aes256Gcm;
             Command::Key(KeyCommand::Create { namespace, name, id, algorithm, settings, material })
         }
         1 => Command::Key(KeyCommand::AddVersion {
@@ -145,7 +149,8 @@ fn hostile_command(state: &State, namespace: NamespaceName, (verb, number): (u8,
     let entry = |item: usize| {
         let path = text(&format!("/ns/{namespace}/"), item, 2_000);
         let selectors = (0..limits::SELECTORS_MAX).map(|item| text("unix:path:/", item, 320)).collect();
-        let (hint, labels) = ("h".repeat(limits::HINT_BYTES_MAX), labels.clone());
+        let hint = "h".repeat(limits::HINT_BYTES_MAX);
+        let labels = labels.clone();
         let body = EntryBody { selectors, hint, labels, ..entry_body(&path, Parent::Agent(edge())) };
         (EntryName::parse(&format!("e-{number}-{item}")).expect("valid name"), body)
     };
@@ -159,7 +164,8 @@ fn hostile_command(state: &State, namespace: NamespaceName, (verb, number): (u8,
         2 => batch.updates = existing.zip(0..).map(|(name, item)| (name, entry(item + 100).1)).collect(),
         3 => {
             let settings = KeySettings { labels, ..KeySettings::with_rotation_period(Some(Millis::from_hours(1))) };
-            let (mut id, algorithm) = ([number; 16], Algorithm::HmacSha512);
+            let mut id = [number; 16];
+            let algorithm = Algorithm::HmacSha512;
             id[0] = 0;
             return KeyCommand::Create { namespace, name, id: KeyId(id), algorithm, settings, material }.into();
         }
@@ -175,7 +181,8 @@ fn hostile_command(state: &State, namespace: NamespaceName, (verb, number): (u8,
             return PolicyCommand::Apply { namespace: Some(namespace), set, delete: [].into() }.into();
         }
         6 => {
-            let (name, reason) = (types::HoldName::parse(&format!("h-{number}")).expect("valid name"), "r".repeat(512));
+            let name = types::HoldName::parse(&format!("h-{number}")).expect("valid name");
+            let reason = "r".repeat(512);
             return HoldCommand::Create { namespace, name, subject: None, reason }.into();
         }
         7..11 => {
@@ -255,7 +262,9 @@ proptest! {
     fn hostile_tenant_changes_no_result_of_another(
         steps in proptest::collection::vec((0u8..28, 0usize..3, 0u8..17), 20..40),
     ) {
-        let (mut both, mut alone, [victim, hostile]) = (small_cluster(), small_cluster(), TENANTS);
+        let mut both = small_cluster();
+        let mut alone = small_cluster();
+        let [victim, hostile] = TENANTS;
         let greedy = [0, 0, 0, 0].into_iter().chain([4; 8]).chain([7; 20]).map(|verb| (verb, 0, 0));
         for (number, (attack, key, verb)) in (100..).zip(greedy.chain(steps)) {
             let _ = execute_hostile(&mut both, hostile, (attack, number));
@@ -279,7 +288,8 @@ proptest! {
     fn namespaces_do_not_affect_each_other(
         steps in proptest::collection::vec((0usize..2, 0usize..3, 0u8..23), 0..60),
     ) {
-        let (mut both, mut alone) = (cluster_with_tenants(), [cluster_with_tenants(), cluster_with_tenants()]);
+        let mut both = cluster_with_tenants();
+        let mut alone = [cluster_with_tenants(), cluster_with_tenants()];
         let keys = [(0, 0, 0), (1, 0, 0), (0, 1, 0), (1, 1, 0)];
         for (number, (tenant, key, verb)) in (100..).zip(keys.into_iter().chain(steps)) {
             let command = build_command(&both.state, ns(TENANTS[tenant]), KEYS[key], (verb, number));

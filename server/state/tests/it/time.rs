@@ -16,7 +16,8 @@ const MINUTE: Millis = Millis::from_secs(60);
 pub(crate) fn three_node_cluster() -> Cluster {
     let mut cluster = Cluster::initialized();
     for node in 2..=3 {
-        let (id, hash) = (TokenId([node; 16]), [node; 32]);
+        let id = TokenId([node; 16]);
+        let hash = [node; 32];
         let expires = INIT_TIME.after(HOUR);
         cluster.execute(join_token(node, JoinKind::Node, expires)).expect("create join token");
         let info = NodeInfo {
@@ -49,7 +50,8 @@ fn name() -> (NamespaceName, KeyName) {
 fn create_key(cluster: &mut Cluster) {
     let (namespace, name) = name();
     let algorithm = kms::Algorithm::Aes256Gcm;
-    let (rotation_period, material) = (Some(Millis(2 * HOUR.0)), kms::WrappedMaterial::symmetric(vec![1; 64]));
+    let rotation_period = Some(Millis(2 * HOUR.0));
+    let material = kms::WrappedMaterial::symmetric(vec![1; 64]);
     let command = Command::Key(KeyCommand::Create {
         namespace,
         name,
@@ -163,7 +165,8 @@ fn time_reset_rewinds_and_invalidates_preconditions() {
 fn idempotency_records_survive_a_clock_jump_and_its_reset() {
     let mut cluster = three_node_cluster();
     let command = Command::Namespace(NamespaceCommand::Update { name: name().0, settings: default_settings() });
-    let (far_ahead, correct) = (INIT_TIME.after(Millis::from_days(200)), INIT_TIME.after(MINUTE));
+    let far_ahead = INIT_TIME.after(Millis::from_days(200));
+    let correct = INIT_TIME.after(MINUTE);
     let ids = [request_id(INIT_TIME, 1), request_id(far_ahead, 2), request_id(correct, 3)];
     cluster.execute_with_id(ids[0], 1, command.clone()).expect("execute request");
     report_all_clocks(&mut cluster, far_ahead);
@@ -185,7 +188,8 @@ fn default_settings() -> state::NamespaceSettings {
 fn longer_previous_lease_applies_until_settled() {
     let mut cluster = three_node_cluster();
     let lease = |cluster: &Cluster| (cluster.state.settings().lease, cluster.state.longest_lease());
-    let (default_lease, day) = (types::limits::NODE_LEASE_DEFAULT, Millis::from_hours(24));
+    let default_lease = types::limits::NODE_LEASE_DEFAULT;
+    let day = Millis::from_hours(24);
     assert_eq!(lease(&cluster), (default_lease, default_lease));
     for length in [Millis(4_999), Millis(day.0 + 1)] {
         assert_eq!(

@@ -104,7 +104,8 @@ fn revocation_pages_list_each_item_once() {
     let namespace = NamespaceName::default_namespace();
     let all: Vec<RevocationTarget> =
         cluster.state.revocations(&namespace).map(|(subject, _)| subject.clone()).collect();
-    let (mut listed, mut after) = (Vec::new(), None);
+    let mut listed = Vec::new();
+    let mut after = None;
     for _ in 0..3 {
         let page = cluster.state.revocations_after(&namespace, after.as_ref(), 1);
         listed.extend(page.items.into_iter().map(|(subject, _)| subject.clone()));
@@ -128,7 +129,8 @@ fn banning_agent_revokes_its_svids() {
         expires: INIT_TIME.after(Millis::from_days(9)),
     });
     cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("enrolled");
-    let (banned_svid, other_svid) = (svid_serial(&cluster, 9), svid_serial(&cluster, 8));
+    let banned_svid = svid_serial(&cluster, 9);
+    let other_svid = svid_serial(&cluster, 8);
     assert!(cluster.state.check_svid(&api(), Some(&banned_svid)).is_ok());
     cluster.execute(AgentCommand::Revoke { name: edge, ban: true }).expect("banned");
     assert!(cluster.state.check_svid(&api(), Some(&banned_svid)).is_err());

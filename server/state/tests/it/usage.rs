@@ -30,7 +30,8 @@ fn material() -> WrappedMaterial {
 fn cluster_with_key(usage: UsagePolicy) -> Cluster {
     let mut cluster = Cluster::initialized();
     let settings = KeySettings { usage, ..KeySettings::default() };
-    let (algorithm, material) = (kms::Algorithm::Aes256Gcm, material());
+    let algorithm = kms::Algorithm::Aes256Gcm;
+    let material = material();
     cluster
         .execute(KeyCommand::Create { namespace: ns(), name: orders(), id: ID, algorithm, settings, material })
         .expect("create key");
@@ -294,7 +295,8 @@ fn restore_treats_usage_limit_as_exhausted() {
     let generation = Generation::FIRST.next().expect("next generation");
     let new = new_generation(generation, SpkiHash([9; 32]), Some(QuarantineReason::NoLog));
     cluster.propose(proposal(Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into())).reply.expect("opens");
-    let (node, last) = (cluster.state.nodes().next().expect("should be present").0, 65_535);
+    let node = cluster.state.nodes().next().expect("should be present").0;
+    let last = 65_535;
     let request_lease = |cluster: &mut Cluster, version| {
         let command = lease_command(node.0, version, 1);
         cluster.propose(proposal(Principal::Node(node), command)).reply
@@ -379,8 +381,10 @@ fn due_rotations_are_ordered_by_due_time() {
         [(1, ns(), "a", 4), (2, pay.clone(), "b", 1), (3, ns(), "c", 2), (4, pay, "d", 3), (5, ns(), "e", 9)]
     {
         let settings = KeySettings::with_rotation_period(Some(Millis::from_hours(hours)));
-        let (name, algorithm) = (KeyName::parse(name).expect("valid name"), kms::Algorithm::Aes256Gcm);
-        let (id, material) = (KeyId([id; 16]), material());
+        let name = KeyName::parse(name).expect("valid name");
+        let algorithm = kms::Algorithm::Aes256Gcm;
+        let id = KeyId([id; 16]);
+        let material = material();
         cluster.execute(KeyCommand::Create { namespace, name, id, algorithm, settings, material }).expect("create key");
     }
     let due = |hours| {

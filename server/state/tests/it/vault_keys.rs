@@ -11,7 +11,8 @@ use crate::common::{Cluster, INIT_TIME, default_ns, key, ns, proposal, refusal_r
 use crate::detection::{detail, record};
 
 fn mount(path: &str) -> MountCommand {
-    let (kind, settings) = (MountKind::Transit, MountSettings::default());
+    let kind = MountKind::Transit;
+    let settings = MountSettings::default();
     MountCommand::Create { id: None, path: path.to_owned(), namespace: default_ns(), kind, settings }
 }
 
@@ -73,7 +74,8 @@ fn mounts_cannot_overlap_or_hide_system_routes() {
 #[test]
 fn a_namespace_cannot_name_keys_in_the_mount_of_another() {
     let mut cluster = with_mount();
-    let (settings, kek_wrapped) = (NamespaceSettings::default(), vec![6; 64]);
+    let settings = NamespaceSettings::default();
+    let kek_wrapped = vec![6; 64];
     cluster
         .execute(NamespaceCommand::Create { name: ns("pay"), id: KeyId([9; 16]), settings, kek_wrapped })
         .expect("creates");

@@ -91,7 +91,8 @@ async fn node() -> Node {
 
 #[tokio::test]
 async fn restart_needs_no_join_token() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
     let agent = start(dir.path(), Some(node.token()));
     assert_eq!(agent.wait_for_svid(dir.path()).await.spiffe_id, node.cluster.id("api").to_string());
     eventually("the bundle is acknowledged", || async {
@@ -111,7 +112,8 @@ async fn restart_needs_no_join_token() {
 
 #[tokio::test]
 async fn new_agent_waits_while_the_cluster_is_sealed() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
     *node.sealed_responses.lock() = 2;
     let agent = start(dir.path(), Some(node.token()));
     agent.wait_for_svid(dir.path()).await;
@@ -121,8 +123,10 @@ async fn new_agent_waits_while_the_cluster_is_sealed() {
 
 #[tokio::test]
 async fn agent_is_unhealthy_while_it_cannot_list_pods() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
-    let (ca_file, token_file) = (dir.path().join("missing.pem"), dir.path().join("missing"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let ca_file = dir.path().join("missing.pem");
+    let token_file = dir.path().join("missing");
     let kubelet = Some(agent::KubeletConfig { url: "https://127.0.0.1:1".to_owned(), ca_file, token_file });
     let agent = run(Config { join_token: Some(node.token()), kubelet, ..config(dir.path()) });
     agent.wait_for_svid(dir.path()).await;
@@ -136,8 +140,10 @@ async fn agent_is_unhealthy_while_it_cannot_list_pods() {
 
 #[tokio::test]
 async fn svids_follow_the_cluster_time_and_health_reports_the_difference() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
-    let (agent, socket) = (start(dir.path(), Some(node.token())), dir.path().join("agent.sock"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let agent = start(dir.path(), Some(node.token()));
+    let socket = dir.path().join("agent.sock");
     for (days, health) in [
         (200, agent::HealthStatus::ClockSkewed),
         (-200, agent::HealthStatus::ClockSkewed),
@@ -165,7 +171,8 @@ async fn svids_follow_the_cluster_time_and_health_reports_the_difference() {
 
 #[tokio::test]
 async fn client_reconnects_and_keeps_spiffe_id() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
     let agent = start(dir.path(), Some(node.token()));
     agent.wait_for_svid(dir.path()).await;
     let socket = dir.path().join("agent.sock");
@@ -188,7 +195,8 @@ async fn client_reconnects_and_keeps_spiffe_id() {
 /// The SVIDs, their keys and the external roots are restored from the encrypted cache in the data directory.
 #[tokio::test]
 async fn restart_during_outage_serves_same_svids() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
     let external = Cluster::new().bundle();
     node.cluster.set_external(Some(external.clone()));
     let agent = start(dir.path(), Some(node.token()));
@@ -206,12 +214,14 @@ async fn restart_during_outage_serves_same_svids() {
 
 #[tokio::test]
 async fn changed_cluster_key_pins_again_and_keeps_svids() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
     let agent = start(dir.path(), Some(node.token()));
     let before = agent.wait_for_svid(dir.path()).await;
     agent.stop().await;
     let read_profile = || std::fs::read_to_string(dir.path().join("data/identity.json")).expect("should exist");
-    let (enrolled, new_key) = (read_profile(), node.replace_cluster_key());
+    let enrolled = read_profile();
+    let new_key = node.replace_cluster_key();
     let pin = |key| run(Config { cluster_key_hash: Some(key), ..config(dir.path()) });
 
     let error = pin(types::SpkiHash([1; 32])).wait_for_error().await.to_string();
@@ -226,7 +236,8 @@ async fn changed_cluster_key_pins_again_and_keeps_svids() {
 
 #[tokio::test]
 async fn outdated_cluster_key_does_not_override_a_join_token() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
     let cluster_key_hash = Some(node.token().cluster_key_hash);
     node.replace_cluster_key();
     let agent = run(Config { join_token: Some(node.token()), cluster_key_hash, ..config(dir.path()) });
@@ -239,8 +250,8 @@ async fn used_join_token_gives_clear_error() {
     let node = node().await;
     let token = node.token();
     let token_copy = JoinToken::parse(&token.encode().expect("text")).expect("parse join token");
-    let (first, second) =
-        (tempfile::tempdir().expect("create temp dir"), tempfile::tempdir().expect("create temp dir"));
+    let first = tempfile::tempdir().expect("create temp dir");
+    let second = tempfile::tempdir().expect("create temp dir");
     let agent = start(first.path(), Some(token));
     agent.wait_for_svid(first.path()).await;
     let error = start(second.path(), Some(token_copy)).wait_for_error().await.to_string();
@@ -254,7 +265,8 @@ async fn used_join_token_gives_clear_error() {
 
 #[tokio::test]
 async fn recovers_from_crash_after_redeeming_token() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
     let token = node.token();
     let token_copy = JoinToken::parse(&token.encode().expect("text")).expect("parse join token");
     let agent = start(dir.path(), Some(token));
@@ -268,7 +280,8 @@ async fn recovers_from_crash_after_redeeming_token() {
 
 #[tokio::test]
 async fn rejects_missing_token_and_wrong_cluster() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
     let error = start(dir.path(), None).wait_for_error().await;
     assert!(matches!(error, AgentError::NotEnrolled), "{error}");
     let agent = start(dir.path(), Some(node.token()));
@@ -281,10 +294,12 @@ async fn rejects_missing_token_and_wrong_cluster() {
 
 #[tokio::test]
 async fn attestation_enrolls_and_reenrolls_agent() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
     let file = dir.path().join("evidence");
     let start_with_attestation = || {
-        let (endpoints, attestation) = (vec![node.address()], Some(node.attestation(&file)));
+        let endpoints = vec![node.address()];
+        let attestation = Some(node.attestation(&file));
         run(Config { endpoints, attestation, ..config(dir.path()) })
     };
     std::fs::write(&file, "something else").expect("written");
@@ -302,7 +317,8 @@ async fn attestation_enrolls_and_reenrolls_agent() {
 
 #[tokio::test]
 async fn token_is_not_sent_to_untrusted_node() {
-    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let node = node().await;
+    let dir = tempfile::tempdir().expect("create temp dir");
     let token = JoinToken { cluster_key_hash: types::SpkiHash([0; 32]), ..node.token() };
     let id = token.id;
     let error = start(dir.path(), Some(token)).wait_for_error().await;

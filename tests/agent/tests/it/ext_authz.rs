@@ -50,7 +50,8 @@ async fn forward_auth(socket: &Path, certificate: &str, path: &str, extra_header
         "GET / HTTP/1.1\r\nhost: agent\r\nconnection: close\r\nx-client-certificate: {certificate}\r\n\
          x-forwarded-method: GET\r\nx-forwarded-uri: {path}\r\n{extra_headers}\r\n"
     );
-    let (mut stream, mut response) = (UnixStream::connect(socket).await.expect("connects"), String::new());
+    let mut stream = UnixStream::connect(socket).await.expect("connects");
+    let mut response = String::new();
     stream.write_all(request.as_bytes()).await.expect("writes");
     stream.read_to_string(&mut response).await.expect("reads");
     response
@@ -58,7 +59,8 @@ async fn forward_auth(socket: &Path, certificate: &str, path: &str, extra_header
 
 #[tokio::test]
 async fn only_attested_proxy_gets_decisions() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().expect("creates a directory"));
+    let cluster = Cluster::new();
+    let dir = tempfile::tempdir().expect("creates a directory");
     let forward_socket = dir.path().join("forward-auth.sock");
     cluster.register("orders", &[own_uid()], 1, "");
     let documents = [(PolicyName::parse("traffic").expect("valid name"), POLICY.to_owned())].into();
@@ -82,7 +84,8 @@ async fn only_attested_proxy_gets_decisions() {
     cluster.register_mesh("orders", own_uid(), MeshMode::Enforce);
     let allowed = || async { check(&channel, &svid, Some("/b/../a?c")).await.ok()?.ok_response };
     let changes = eventually("the request to be allowed", allowed).await;
-    let (id, header) = (cluster.id("orders"), changes.headers[0].header.clone().expect("has a header"));
+    let id = cluster.id("orders");
+    let header = changes.headers[0].header.clone().expect("has a header");
     assert_eq!((header.key.as_str(), header.value), ("x-chancery-peer", id.to_string()));
     let is_removed = |name: &str| changes.headers_to_remove.iter().any(|removed| removed == name);
     assert!(["x-chancery-user", "x.chancery.user", "x-chancery_peer", "x~chancery+user"].into_iter().all(is_removed));
@@ -116,11 +119,13 @@ async fn only_attested_proxy_gets_decisions() {
 
 #[tokio::test]
 async fn restart_during_an_outage_keeps_the_policy_tokens_and_decisions() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().expect("creates a directory"));
+    let cluster = Cluster::new();
+    let dir = tempfile::tempdir().expect("creates a directory");
     let configure = |max_outage: Millis| {
         let cache = Cache::new(dir.path().join("cache"), &SecretBytes::from_vec(vec![1; 32]));
         move |mut config: ServeConfig| {
-            (config.mesh.enabled, config.mesh.max_outage) = (true, max_outage);
+            config.mesh.enabled = true;
+            config.mesh.max_outage = max_outage;
             ServeConfig { cache: Some(Arc::new(cache)), ..config }
         }
     };

@@ -40,7 +40,8 @@ async fn serves_cache_when_cluster_is_unreachable() {
         let cache = Cache::new(dir.path().join("cache"), &SecretBytes::from_vec(vec![key; 32]));
         |config: ServeConfig| ServeConfig { cache: Some(Arc::new(cache)), ..config }
     };
-    let (cluster, other) = (Cluster::new(), TrustDomain::parse("other.example").expect("valid name"));
+    let cluster = Cluster::new();
+    let other = TrustDomain::parse("other.example").expect("valid name");
     cluster.register_federated("api", own_uid(), &other);
     cluster.set_trust_policy([], [ca::Bundle { trust_domain: other, ..cluster.bundle() }]);
     let agent = RunningAgent::start_with(cluster.clone(), cache(1)).await;
@@ -124,7 +125,8 @@ async fn quarantine_removes_svid_and_revocation_replaces_it() {
     let mut stream = eventually("the stream opens", || async { watch_x509(&agent.socket()).await.ok() }).await;
     let mut next =
         async || soon("an update", stream.next()).await.expect("stream should not fail").expect("should exist");
-    let (a, b) = (cluster.id("a").to_string(), cluster.id("b").to_string());
+    let a = cluster.id("a").to_string();
+    let b = cluster.id("b").to_string();
     let first = next().await;
     assert_eq!(ids(&first), [&a, &b]);
 
@@ -325,7 +327,8 @@ fn validator_roots(secret: wire::Secret) -> Vec<(String, Vec<u8>)> {
 
 #[tokio::test]
 async fn sds_and_files_deliver_external_roots_until_removed() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().expect("create temp dir"));
+    let cluster = Cluster::new();
+    let dir = tempfile::tempdir().expect("create temp dir");
     cluster.register("api", &[own_uid()], 1, "");
     let deliveries = vec![delivery(dir.path())];
     let agent = RunningAgent::start_with(cluster.clone(), |config| ServeConfig { deliveries, ..config }).await;
@@ -344,7 +347,8 @@ async fn sds_and_files_deliver_external_roots_until_removed() {
 
 #[tokio::test]
 async fn profile_certificate_is_shared_survives_restart_and_is_replaced_once_revoked() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().expect("create temp dir"));
+    let cluster = Cluster::new();
+    let dir = tempfile::tempdir().expect("create temp dir");
     cluster.register("api", &[own_uid()], 1, "");
     cluster.register("other", &[own_uid()], 2, "");
     let config = |config: ServeConfig| {
@@ -359,8 +363,8 @@ async fn profile_certificate_is_shared_survives_restart_and_is_replaced_once_rev
         std::future::ready(written.filter(|pem| Some(pem) == expected.as_ref() && !file(".owed").exists()))
     };
     let agent = RunningAgent::start_with(cluster.clone(), config).await;
-    let (first, root) =
-        (eventually("the files", || delivered(0)).await, ca::certificate_pem(agent_tests::PROFILE_ROOT));
+    let first = eventually("the files", || delivered(0)).await;
+    let root = ca::certificate_pem(agent_tests::PROFILE_ROOT);
     assert_eq!(std::fs::read_to_string(file("bundle.pem")).expect("should exist"), root);
 
     let client = sds(&agent).await;
@@ -388,7 +392,8 @@ async fn profile_certificate_is_shared_survives_restart_and_is_replaced_once_rev
     let agent = RunningAgent::start_with(cluster.clone(), config).await;
     eventually("a replacement for the revoked certificate", || delivered(1)).await;
     let serial = ca::Serial::from_certificate(&svids(&agent).await[0].chain[0]).expect("parse serial number");
-    let (namespace, target) = (NamespaceName::default_namespace(), RevocationTarget::Serial(serial));
+    let namespace = NamespaceName::default_namespace();
+    let target = RevocationTarget::Serial(serial);
     cluster.set_trust_policy([Revocation { namespace, target, max_sequence: Some(0) }], []);
     eventually("a replacement after the revocation of its SVID", || delivered(2)).await;
     cluster.delete("other");
@@ -470,7 +475,8 @@ async fn sds_fetch_returns_svid_and_plain_bundle() {
 
 #[tokio::test]
 async fn sds_delta_sends_only_changes() {
-    let (cluster, other) = (Cluster::new(), TrustDomain::parse("other.example").expect("valid name"));
+    let cluster = Cluster::new();
+    let other = TrustDomain::parse("other.example").expect("valid name");
     cluster.register("api", &[own_uid()], 1, "");
     let agent = RunningAgent::start(cluster.clone()).await;
     let client = sds(&agent).await;

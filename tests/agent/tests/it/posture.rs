@@ -6,7 +6,8 @@ use types::Millis;
 
 #[tokio::test]
 async fn reports_the_posture_and_its_changes() {
-    let (root, cluster) = (tempfile::tempdir().expect("create temp dir"), Cluster::new());
+    let root = tempfile::tempdir().expect("create temp dir");
+    let cluster = Cluster::new();
     std::fs::create_dir(root.path().join("etc")).expect("create directory");
     let posture = PostureConfig { root: root.path().to_owned(), interval: Millis(50) };
     let agent = RunningAgent::start_with(cluster.clone(), |config| ServeConfig { posture, ..config }).await;

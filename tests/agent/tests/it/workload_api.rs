@@ -87,7 +87,8 @@ async fn p73_p80_svid_is_complete_and_consistent() {
 async fn template_gives_each_program_own_identity() {
     let cluster = Cluster::new();
     let program = std::env::current_exe().expect("get executable path");
-    let (dir, name) = (program.parent().expect("parent directory"), program.file_name().expect("file name"));
+    let dir = program.parent().expect("parent directory");
+    let name = program.file_name().expect("file name");
     let selector = format!("unix:path:{}/{{service}}", dir.display());
     cluster.register_template("services", "/ns/default/{service}", &selector);
     let agent = RunningAgent::start(cluster.clone()).await;
@@ -211,7 +212,8 @@ async fn p72_p77_issues_jwts_for_all_or_requested_identity() {
     let all =
         client.unary(token_request(&["db", ""], "")).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
     let actual: Vec<_> = all.iter().map(|svid| (svid.spiffe_id.as_str(), svid.hint.as_str())).collect();
-    let (a, b) = ("spiffe://test.chancery/ns/default/a", "spiffe://test.chancery/ns/default/b");
+    let a = "spiffe://test.chancery/ns/default/a";
+    let b = "spiffe://test.chancery/ns/default/b";
     assert_eq!(actual, [(a, "x"), (b, "y")]);
     let single =
         client.unary(token_request(&["db"], b)).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
@@ -282,7 +284,8 @@ async fn p40_p78_p79_validates_jwt_against_bundle_keys() {
 
 /// Returns a JWT-SVID for the audience `db`, signed by `key` with the key ID `other`.
 fn external_token(key: &P256Signer, path: &str) -> String {
-    let (subject, expires) = (format!("spiffe://test.chancery{path}"), now().as_unix_seconds() + 300);
+    let subject = format!("spiffe://test.chancery{path}");
+    let expires = now().as_unix_seconds() + 300;
     let claims =
         json!({"sub": subject, "aud": "db", "iat": expires - 300, "exp": expires, ca::jwt::AGENT_CLAIM: "edge"});
     let parts = [json!({"alg": "ES256", "kid": "other"}), claims];
@@ -292,7 +295,9 @@ fn external_token(key: &P256Signer, path: &str) -> String {
 
 #[tokio::test]
 async fn external_jwt_is_only_a_workloads_and_is_valid_until_withdrawn() {
-    let (cluster, key, dir) = (Cluster::new(), P256Signer::generate(), tempfile::tempdir().expect("create temp dir"));
+    let cluster = Cluster::new();
+    let key = P256Signer::generate();
+    let dir = tempfile::tempdir().expect("create temp dir");
     let jwt_keys = vec![ca::JwtKey::from_spki("other", &key.spki_der()).expect("valid key")];
     let external = ca::Bundle { jwt_keys, ..Cluster::new().bundle() };
     cluster.register("a", &[own_uid()], 1, "");
@@ -344,7 +349,8 @@ async fn rejects_revoked_or_quarantined_jwt() {
     let tokens =
         client.unary(token_request(&["db"], "")).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
     let validate = |index: usize| {
-        let (client, svid) = (client.clone(), tokens[index].svid.clone());
+        let client = client.clone();
+        let svid = tokens[index].svid.clone();
         let request = wire::ValidateJwtsvidRequest { audience: "db".to_owned(), svid };
         async move { client.unary(with_header(request)).await.map(drop) }
     };
@@ -422,7 +428,8 @@ async fn p76_p92_unchanged_state_is_not_resent() {
     let cluster = Cluster::new();
     cluster.register("a", &[own_uid()], 1, "");
     let agent = RunningAgent::start(cluster.clone()).await;
-    let (mut stream, mut bundles) = (svids(&agent).await.expect("opens"), bundles(&agent).await);
+    let mut stream = svids(&agent).await.expect("opens");
+    let mut bundles = bundles(&agent).await;
     next(&mut stream).await.expect("first message");
     soon("a bundle", bundles.message()).await.expect("first message");
     for _ in 0..3 {
@@ -443,13 +450,15 @@ async fn p76_p92_unchanged_state_is_not_resent() {
 /// A federated bundle is keyed by its trust domain, and is served to federating entries only while the cluster has it.
 #[tokio::test]
 async fn p59_p61_federated_bundle_follows_relationship() {
-    let (cluster, other) = (Cluster::new(), types::TrustDomain::parse("other.example").expect("valid name"));
+    let cluster = Cluster::new();
+    let other = types::TrustDomain::parse("other.example").expect("valid name");
     let federated =
         ca::Bundle { trust_domain: other.clone(), roots: vec![cluster.bundle().roots_der()], ..cluster.bundle() };
     cluster.set_trust_policy([], [federated.clone()]);
     cluster.register_federated("api", own_uid(), &other);
     let agent = RunningAgent::start(cluster.clone()).await;
-    let (mut stream, mut bundles) = (svids(&agent).await.expect("opens"), bundles(&agent).await);
+    let mut stream = svids(&agent).await.expect("opens");
+    let mut bundles = bundles(&agent).await;
     let first = next(&mut stream).await.expect("first message");
     let received = soon("bundles", bundles.message()).await.expect("opens").expect("first message").bundles;
     assert_eq!(first.federated_bundles["spiffe://other.example"], federated.roots_der());
@@ -480,7 +489,8 @@ async fn svid_is_renewed_before_expiry() {
     let mut stream = svids(&agent).await.expect("opens");
     let mut last = next(&mut stream).await.expect("first message");
     // A busy machine can delay any one renewal, so wait for two that are in time.
-    let (test_start, mut timely) = (std::time::Instant::now(), 0);
+    let test_start = std::time::Instant::now();
+    let mut timely = 0;
     while timely < 2 {
         assert!(test_start.elapsed() < launcher::WAIT_TIMEOUT, "renewal should happen before expiry");
         let started = std::time::Instant::now();

@@ -84,10 +84,12 @@ fn issue_svids(detector: &mut Detector, round: u64, alerts: &mut Vec<Alert>) {
 /// Returns the records of one round, in which the first `callers` workloads take turns. Each has its own key.
 fn leaves(case: Case, round: u64, callers: u64) -> Vec<String> {
     let leaf = |call: u64| {
-        let (number, index) = (call % callers, round * CALLS + call);
-        let (workload, at) = (workload(number), MONDAY + round * ROUND_INTERVAL + call * MINUTE / CALLS);
-        let (caller, key) =
-            (workload.caller(host_address(0, 1), round * WORKLOADS + number), workload.resource("keys"));
+        let number = call % callers;
+        let index = round * CALLS + call;
+        let workload = workload(number);
+        let at = MONDAY + round * ROUND_INTERVAL + call * MINUTE / CALLS;
+        let caller = workload.caller(host_address(0, 1), round * WORKLOADS + number);
+        let key = workload.resource("keys");
         let record = match case {
             Case::Encrypt => caller.use_key(at, Action::Encrypt, &key, index),
             Case::Decrypt | Case::Theft => caller.decrypt(at, &key, vec![index]).with("indirect", 1),

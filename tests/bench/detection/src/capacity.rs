@@ -44,12 +44,15 @@ pub(crate) fn run(args: &CapacityArgs) -> Result<(), String> {
     detector.configure(config);
     warm_up(&mut detector, &mut population, warm_until);
 
-    let (mut elapsed, mut alerts, mut alert_count) = (Duration::ZERO, Vec::new(), 0);
+    let mut elapsed = Duration::ZERO;
+    let mut alerts = Vec::new();
+    let mut alert_count = 0;
     for second in 0..args.seconds {
         let start = warm_until + second * SECOND;
         let lines: Vec<String> = (0..EVENTS_PER_SECOND_TARGET)
             .filter_map(|n| {
-                let (identity, step) = (population.random.index(identities), population.random.index(EDGES + 2));
+                let identity = population.random.index(identities);
+                let step = population.random.index(EDGES + 2);
                 let record = population.record(start + n * SECOND / EVENTS_PER_SECOND_TARGET, identity, step + 1)?;
                 Some(record.into_leaf(second * EVENTS_PER_SECOND_TARGET + n))
             })
@@ -97,7 +100,8 @@ impl Population {
         let address = host_address(host, 2 + (identity % IDENTITIES_PER_HOST) as u8);
         // Each identity uses the SVID that it obtained in the previous hour.
         let certificate = |hour: u64| mix(hour << 32 | identity as u64);
-        let (hour, key) = (at / HOUR, workload.resource("keys"));
+        let hour = at / HOUR;
+        let key = workload.resource("keys");
         let caller = workload.caller(address, certificate(hour));
         let mut context = || (identity as u64) << 32 | self.random.between(0, 5_000);
         Some(match step {
@@ -106,7 +110,8 @@ impl Population {
             2 => caller.decrypt(at, &key, (0..20).map(|_| context()).collect()),
             _ => {
                 let target = (identity + step * 997) % self.workloads.len();
-                let (peer, destination) = (workload.id.clone(), self.workloads.get(target)?.clone());
+                let peer = workload.id.clone();
+                let destination = self.workloads.get(target)?.clone();
                 let flow =
                     Flow { certificate: certificate(hour), address, path: 0, is_denied: false, peer, destination };
                 Caller::agent(target / IDENTITIES_PER_HOST).report(at, &flow, self.random.between(1, 20))
@@ -117,7 +122,9 @@ impl Population {
 
 /// Passes every kind of record for every identity to the detector, once per simulated hour.
 fn warm_up(detector: &mut Detector, population: &mut Population, until: u64) {
-    let (identities, mut alerts, mut advanced) = (population.workloads.len(), Vec::new(), 0);
+    let identities = population.workloads.len();
+    let mut alerts = Vec::new();
+    let mut advanced = 0;
     for hour in (MONDAY..until).step_by(HOUR as usize) {
         for identity in 0..identities {
             let at = hour + identity as u64 * HOUR / identities as u64;

@@ -23,19 +23,23 @@ const BATCH_RECORDS: u64 = 1_000;
 /// Fails if a genuine SVID is reported, or a forged one is not.
 pub(crate) fn run(workloads: u64) -> Result<(), String> {
     let config = Config { trust_domain: Some(TRUST_DOMAIN.to_owned()), ..Config::default() };
-    let (mut detector, mut alerts) = (Detector::default(), Vec::new());
+    let mut detector = Detector::default();
+    let mut alerts = Vec::new();
     detector.configure(config.clone());
     let timer = Instant::now();
     for index in 0..ROUNDS * workloads {
-        let (at, number) = (MONDAY + index * RENEWAL_INTERVAL / workloads, index % workloads);
+        let at = MONDAY + index * RENEWAL_INTERVAL / workloads;
+        let number = index % workloads;
         observe(&mut detector, agent(number).issue(at, &workload(number), mix(index), at + HOUR), index, &mut alerts);
     }
-    let (rate, resident) = ((ROUNDS * workloads) as f64 / timer.elapsed().as_secs_f64(), memory_mib("VmRSS:")?);
+    let rate = (ROUNDS * workloads) as f64 / timer.elapsed().as_secs_f64();
+    let resident = memory_mib("VmRSS:")?;
 
     // A new leader continues from the checkpoint.
     let timer = Instant::now();
     let checkpoint = detector.save().map_err(|error| error.to_string())?;
-    let (save_ms, size) = (timer.elapsed().as_millis(), checkpoint.len() as f64 / MIB);
+    let save_ms = timer.elapsed().as_millis();
+    let size = checkpoint.len() as f64 / MIB;
     drop(detector);
     let timer = Instant::now();
     let mut detector = Detector::load(&checkpoint).map_err(|error| error.to_string())?;
@@ -46,7 +50,8 @@ pub(crate) fn run(workloads: u64) -> Result<(), String> {
     // Every SVID that has not expired calls the API and a service.
     let now = MONDAY + ROUNDS * RENEWAL_INTERVAL - 1;
     for index in (ROUNDS - 2) * workloads..ROUNDS * workloads {
-        let (number, certificate) = (index % workloads, mix(index));
+        let number = index % workloads;
+        let certificate = mix(index);
         observe(&mut detector, call(now, number, certificate, certificate), index, &mut alerts);
         observe(&mut detector, traffic(now, number, certificate), index, &mut alerts);
     }
@@ -55,7 +60,8 @@ pub(crate) fn run(workloads: u64) -> Result<(), String> {
 
     let forgeries = FORGERIES.min(workloads);
     for index in 0..forgeries {
-        let (number, forged) = (index * workloads / forgeries, mix(u64::MAX - index));
+        let number = index * workloads / forgeries;
+        let forged = mix(u64::MAX - index);
         let record = match index % 3 {
             0 => call(now, number, forged, forged),
             1 => call(now, number, mix((ROUNDS - 1) * workloads + number), forged),
@@ -64,7 +70,8 @@ pub(crate) fn run(workloads: u64) -> Result<(), String> {
         observe(&mut detector, record, index, &mut alerts);
     }
     detector.advance(Time(now + MINUTE), &mut alerts);
-    let (found, peak) = (reported(&mut alerts), memory_mib("VmHWM:")?);
+    let found = reported(&mut alerts);
+    let peak = memory_mib("VmHWM:")?;
 
     println!("\nRogue certificates with {workloads} workloads in one namespace (synthetic data, one thread)\n");
     println!("Issuances:   {rate:.0} a second, generated and evaluated");
@@ -98,7 +105,9 @@ fn call(at: u64, number: u64, serial: u64, certificate: u64) -> Record {
 }
 
 fn traffic(at: u64, number: u64, certificate: u64) -> Record {
-    let (peer, destination, address) = (workload(number).id, workload(0), host_address(host(number), 1));
+    let peer = workload(number).id;
+    let destination = workload(0);
+    let address = host_address(host(number), 1);
     agent(number).report(at, &Flow { certificate, address, path: 0, is_denied: false, peer, destination }, 1)
 }
 

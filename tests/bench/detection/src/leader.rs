@@ -43,7 +43,8 @@ pub(crate) struct Raised {
 
 impl Leader {
     pub(crate) fn new(config: Config) -> Self {
-        let (detector, cluster) = (Detector::default(), ResponseSimulator::new(SimulatedCluster::default()));
+        let detector = Detector::default();
+        let cluster = ResponseSimulator::new(SimulatedCluster::default());
         Self {
             detector,
             config,
@@ -81,7 +82,9 @@ impl Leader {
             };
             let response = self.cluster.findings().find(|(id, ..)| *id == finding).and_then(|(.., row)| row);
             let has_response = response.is_some_and(|row| row.is_active());
-            let (rule, subject, summary) = (alert.rule.to_string(), alert.subject, alert.summary);
+            let rule = alert.rule.to_string();
+            let subject = alert.subject;
+            let summary = alert.summary;
             self.alerts.push(Raised { at: now, finding, rule, subject, summary, has_response });
         }
         Ok(())

@@ -78,7 +78,8 @@ mod tests {
     #[test]
     fn every_benchmark_runs_at_a_tiny_size() {
         let dir = tempfile::tempdir().unwrap();
-        let (data, labels) = (dir.path().join("data"), dir.path().join("labels"));
+        let data = dir.path().join("data");
+        let labels = dir.path().join("labels");
         fs::create_dir(&data).unwrap();
         fs::create_dir(&labels).unwrap();
         let time = |minute: u32| format!("2024-01-01 00:{minute:02}:00");
@@ -87,7 +88,8 @@ mod tests {
         let windows = serde_json::json!({ "api.csv": [[time(10), time(15)]] });
         fs::write(labels.join("combined_windows.json"), windows.to_string()).unwrap();
 
-        let (root, data) = (dir.path().to_str().unwrap(), data.to_str().unwrap());
+        let root = dir.path().to_str().unwrap();
+        let data = data.to_str().unwrap();
         for arguments in [
             &["simulate", "--minutes", "10"][..],
             &["capacity", "--identities", "10", "--seconds", "1", "--workloads", "30"],

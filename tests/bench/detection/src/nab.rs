@@ -76,7 +76,8 @@ pub(crate) fn run(args: &NabArgs) -> Result<(), String> {
 /// Finds the one threshold that scores best over the whole corpus.
 fn optimize(corpus: &[Series], detect: impl Fn(&Series) -> Vec<f64>) -> Score {
     // Each scored row: the detector's output, the reward for reporting it, and its window.
-    let (mut rows, mut best_rewards) = (Vec::new(), BTreeMap::new());
+    let mut rows = Vec::new();
+    let mut best_rewards = BTreeMap::new();
     for (file, series) in corpus.iter().enumerate() {
         let probation = (series.values.len() * 15 / 100).min(PROBATION_MAX);
         for (row, output) in detect(series).into_iter().enumerate().skip(probation) {
@@ -90,7 +91,8 @@ fn optimize(corpus: &[Series], detect: impl Fn(&Series) -> Vec<f64>) -> Score {
     let null = -(best_rewards.len() as f64);
     let perfect = corpus.iter().map(|series| series.windows.len()).sum::<usize>() as f64;
     let mut best = Score { normalized: 0.0, threshold: f64::INFINITY, detected: 0, false_positives: 0 };
-    let (mut current, mut raw) = (best, null);
+    let mut current = best;
+    let mut raw = null;
     for equal in rows.chunk_by(|a, b| a.0 == b.0) {
         for (output, reward, window) in equal {
             current.threshold = *output;
@@ -116,7 +118,8 @@ fn reward(windows: &[RangeInclusive<usize>], row: usize) -> (f64, Option<usize>)
     let Some(window) = windows.iter().rfind(|window| *window.start() <= row) else {
         return (-FALSE_POSITIVE_WEIGHT, None);
     };
-    let (start, end) = (*window.start(), *window.end());
+    let start = *window.start();
+    let end = *window.end();
     if row <= end {
         let position = -((end - row + 1) as f64) / (end - start + 1) as f64;
         (scaled_sigmoid(position) / scaled_sigmoid(-1.0), Some(start))
@@ -131,10 +134,12 @@ fn scaled_sigmoid(position: f64) -> f64 {
 }
 
 fn load(directory: &Path) -> Result<Vec<Series>, String> {
-    let (data, path) = (directory.join("data"), directory.join("labels/combined_windows.json"));
+    let data = directory.join("data");
+    let path = directory.join("labels/combined_windows.json");
     let labels: BTreeMap<PathBuf, Vec<[String; 2]>> =
         serde_json::from_str(&read(&path)?).map_err(|error| format!("{}: {error}", path.display()))?;
-    let (mut corpus, mut paths) = (Vec::new(), vec![data.clone()]);
+    let mut corpus = Vec::new();
+    let mut paths = vec![data.clone()];
     while let Some(path) = paths.pop() {
         let fail = |problem: String| format!("{}: {problem}", path.display());
         if path.is_dir() {
@@ -157,7 +162,8 @@ fn read(path: &Path) -> Result<String, String> {
 fn parse(csv: &str, labels: &[[String; 2]]) -> Result<Series, String> {
     // Labels have fractions of a second, and rows usually do not.
     let seconds = |time: &str| time.split('.').next().unwrap_or_default().to_owned();
-    let (mut times, mut values) = (Vec::new(), Vec::new());
+    let mut times = Vec::new();
+    let mut values = Vec::new();
     for (number, line) in (1..).zip(csv.lines()).skip(1).filter(|(_, line)| !line.trim().is_empty()) {
         let row = line.split_once(',').and_then(|(time, value)| Some((time, value.trim().parse::<f64>().ok()?)));
         let (time, value) = row.ok_or_else(|| format!("line {number} must be `timestamp,value`"))?;

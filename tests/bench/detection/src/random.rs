@@ -51,7 +51,9 @@ impl Random {
         if mean > 30.0 {
             return (mean + mean.sqrt() * self.normal()).round() as u64;
         }
-        let (limit, mut product, mut count) = ((-mean).exp(), self.uniform(0.0, 1.0), 0);
+        let limit = (-mean).exp();
+        let mut product = self.uniform(0.0, 1.0);
+        let mut count = 0;
         while product > limit {
             product *= self.uniform(0.0, 1.0);
             count += 1;

@@ -57,7 +57,8 @@ pub(crate) fn run(args: &TrafficArgs) -> Result<(), String> {
         "{:<24}{:>7}{:>10}{:>10}{:>7}  Thief at 1x, 2x the mean",
         "Series", "Weeks", "Mean/min", "Findings", "Mesh"
     );
-    let (services, bursty) = (score(&args.services, args.verbose)?, score(&args.bursty, args.verbose)?);
+    let services = score(&args.services, args.verbose)?;
+    let bursty = score(&args.bursty, args.verbose)?;
     let contained = services.contained + bursty.contained;
     println!(
         "\nTarget: no response to an innocent caller, even if every rule is enforced: {} ({contained})",
@@ -94,7 +95,8 @@ fn score(directory: &Path, is_verbose: bool) -> Result<Totals, String> {
         let text = std::fs::read_to_string(&path).map_err(|error| error.to_string());
         let series = text.and_then(|text| Series::parse(&name, &text));
         let series = series.map_err(|problem| format!("{}: {problem}", path.display()))?;
-        let (decryptions, mesh) = (series.as_decryptions(None)?, series.as_mesh_requests()?);
+        let decryptions = series.as_decryptions(None)?;
+        let mesh = series.as_mesh_requests()?;
         let mut delays = Vec::new();
         for rate in THIEF_RATES {
             for start in THIEF_STARTS.map(|offset| series.start + offset) {
@@ -117,7 +119,9 @@ fn score(directory: &Path, is_verbose: bool) -> Result<Totals, String> {
             .chunks(THIEF_STARTS.len())
             .map(|delays| Vec::from_iter(delays.iter().map(hours)).join(" "))
             .collect();
-        let (name, mean, counts) = (&series.name, series.mean(), (decryptions.len(), mesh.len()));
+        let name = &series.name;
+        let mean = series.mean();
+        let counts = (decryptions.len(), mesh.len());
         println!("{name:<24}{weeks:>7.1}{mean:>10.2}{:>10}{:>7}  {}", counts.0, counts.1, delays.join(", "));
         for Raised { at, rule, summary, .. } in all().filter(|_| is_verbose) {
             println!("  {} {rule}: {summary}", Time(*at));
@@ -159,9 +163,12 @@ impl Series {
 
     /// Returns the findings if each request decrypts another row. A thief has a start and a rate per minute.
     fn as_decryptions(&self, thief: Option<(u64, f64)>) -> Result<Vec<Raised>, String> {
-        let (mut leader, workload) = (Leader::new(Config::default()), Workload::new("shop", "api"));
-        let (caller, key) = (workload.caller(host_address(0, 2), 1), workload.resource("keys"));
-        let (mut due, mut sent) = (0.0, 0);
+        let mut leader = Leader::new(Config::default());
+        let workload = Workload::new("shop", "api");
+        let caller = workload.caller(host_address(0, 2), 1);
+        let key = workload.resource("keys");
+        let mut due = 0.0;
+        let mut sent = 0;
         let end = thief.map_or(u64::MAX, |(start, _)| start + THIEF_DURATION);
         for (now, requests) in (self.start..end).step_by(MINUTE as usize).zip(&self.minutes) {
             due += requests + thief.filter(|(start, _)| *start <= now).map_or(0.0, |(_, rate)| rate);
@@ -178,11 +185,15 @@ impl Series {
 
     /// Returns the findings if the requests go to another service, whose agent reports them.
     fn as_mesh_requests(&self) -> Result<Vec<Raised>, String> {
-        let (mut leader, mut summarizer, agent) =
-            (Leader::new(Config::default()), Summarizer::new(1), Caller::agent(0));
-        let (peer, destination) = (Workload::new("shop", "web").id, Workload::new("shop", "api"));
+        let mut leader = Leader::new(Config::default());
+        let mut summarizer = Summarizer::new(1);
+        let agent = Caller::agent(0);
+        let peer = Workload::new("shop", "web").id;
+        let destination = Workload::new("shop", "api");
         let flow = Flow { certificate: 1, address: host_address(1, 2), path: 0, is_denied: false, peer, destination };
-        let (mut due, mut sent, ticks) = (0.0, 0, MINUTE / TICK.0);
+        let mut due = 0.0;
+        let mut sent = 0;
+        let ticks = MINUTE / TICK.0;
         let requests =
             self.minutes.iter().flat_map(|requests| std::iter::repeat_n(requests / ticks as f64, ticks as usize));
         for (at, requests) in (self.start..).step_by(TICK.0 as usize).zip(requests) {

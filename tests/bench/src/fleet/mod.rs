@@ -206,8 +206,8 @@ impl Fleet {
     }
 
     async fn register(&self) -> Result<(), BoxError> {
-        let (max_entries, max_memory_mib) =
-            (Some(ENTRIES_LIMIT_DEFAULT), Some(types::limits::MEMORY_LIMIT_DEFAULT_MIB));
+        let max_entries = Some(ENTRIES_LIMIT_DEFAULT);
+        let max_memory_mib = Some(types::limits::MEMORY_LIMIT_DEFAULT_MIB);
         let namespace = Some(Namespace { name: NAMESPACE.into(), max_entries, max_memory_mib, ..Default::default() });
         let paths = vec!["max_entries".to_owned(), "max_memory_mib".to_owned()];
         let update_mask = Some(prost_types::FieldMask { paths });
@@ -254,8 +254,12 @@ impl Fleet {
 
     /// Measures the time from sending each kind of change until the last agent that it concerns has it.
     async fn measure_changes(&mut self) -> Result<(), BoxError> {
-        let (mut for_all, mut for_one, mut policies) = (Vec::new(), Vec::new(), Vec::new());
-        let (client, all, runs) = (self.client.clone(), 0..self.size.agents, self.pace.runs);
+        let mut for_all = Vec::new();
+        let mut for_one = Vec::new();
+        let mut policies = Vec::new();
+        let client = self.client.clone();
+        let all = 0..self.size.agents;
+        let runs = self.pace.runs;
         for run in 1..=runs {
             let change = create_entry(&client, self.entry(&format!("shared-{run}"), None));
             for_all.push(self.time_change(change, all.clone(), Condition::Serves(run as u64)).await?);
@@ -283,7 +287,9 @@ impl Fleet {
 
     /// Creates entries of single agents at a steady rate.
     async fn change_entries(&self) -> Result<(), BoxError> {
-        let (started, mut changes, mut ticks) = (Instant::now(), 0, tokio::time::interval(CHANGE_INTERVAL));
+        let started = Instant::now();
+        let mut changes = 0;
+        let mut ticks = tokio::time::interval(CHANGE_INTERVAL);
         while started.elapsed() < self.pace.window {
             ticks.tick().await;
             let request = self.entry(&format!("churn-{changes}"), Some(changes % self.size.agents));
@@ -305,7 +311,8 @@ impl Fleet {
         let started = Instant::now();
         node.start()?;
         println!("restart: killed node {leader}, the leader");
-        let (all, nodes) = (0..self.size.agents, self.size.nodes);
+        let all = 0..self.size.agents;
+        let nodes = self.size.nodes;
         let times = self.wait_for("agents reconnected", position..all.end, nodes, Condition::Serves(0)).await?;
         for (share, time) in ["the first of its agents has", "half of them have", "all of them have"].iter().zip(times)
         {
@@ -324,7 +331,8 @@ impl Fleet {
 
     /// Reports one forged SVID, and waits for its finding. All other SVIDs in the agents' reports are genuine.
     async fn measure_detection(&mut self) -> Result<(), BoxError> {
-        let (number, started) = (self.size.entries - 1, Instant::now());
+        let number = self.size.entries - 1;
+        let started = Instant::now();
         self.execute(Command::ReportForgery(number)).await?;
         let filter = "rule = rules/rogue-certificate".to_owned();
         let request = ListFindingsRequest { filter, page_size: 1_000, ..Default::default() };
@@ -355,7 +363,8 @@ impl Fleet {
         let seconds = std::mem::replace(&mut self.phase.started, Instant::now()).elapsed().as_secs_f64();
         print(&format!("{name}: duration"), seconds, "s");
         for (number, (node, before)) in (1..).zip(self.nodes.iter().zip(&mut self.phase.nodes)) {
-            let (usage, disk) = (Usage::of(node.pid()?)?, directory_bytes(node.dir()));
+            let usage = Usage::of(node.pid()?)?;
+            let disk = directory_bytes(node.dir());
             let (cpu, disk_before) = std::mem::replace(before, (usage.cpu, disk));
             let [resident, peak] = [usage.resident_kib, usage.peak_kib].map(|kib| kib / 1_024);
             let growth = (as_f64(disk) - as_f64(disk_before)) / MIB;
@@ -396,7 +405,9 @@ impl Fleet {
         condition: Condition,
     ) -> Result<[Instant; 3], BoxError> {
         let total = agents.len().div_ceil(step);
-        let (mut progress, mut first, mut half) = (Progress::new(what, total), None, None);
+        let mut progress = Progress::new(what, total);
+        let mut first = None;
+        let mut half = None;
         self.execute(Command::Watch { agents, step, condition }).await?;
         loop {
             let done = total - self.broadcast::<usize>(Command::Poll).await?.iter().sum::<usize>();
@@ -445,7 +456,8 @@ impl Fleet {
             mesh: MeshMode::Enforce.into(),
             ..Default::default()
         };
-        let (parent, entry_id) = (NAMESPACE.to_owned(), name.to_owned());
+        let parent = NAMESPACE.to_owned();
+        let entry_id = name.to_owned();
         CreateEntryRequest { parent, entry_id, entry: Some(entry), ..Default::default() }
     }
 }
@@ -505,7 +517,8 @@ fn print_counters(phase: &str, samples: &[Sample], seconds: f64) {
     print_count(&format!("{phase}: failed calls and streams"), sum(|sample| sample.counters.failures), last);
     print_count(&format!("{phase}: streams lost on a running node"), sum(|sample| sample.counters.lost_streams), "");
     let mut millis: Vec<f64> = samples.iter().flat_map(|sample| &sample.counters.svid_millis).copied().collect();
-    let (failed, retrying) = (sum(|sample| sample.counters.failed_svid_requests), sum(|sample| sample.retrying));
+    let failed = sum(|sample| sample.counters.failed_svid_requests);
+    let retrying = sum(|sample| sample.retrying);
     if millis.is_empty() && retrying == 0 {
         return;
     }

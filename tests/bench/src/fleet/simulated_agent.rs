@@ -127,7 +127,8 @@ impl Agent {
     /// Creates an agent with a new key. Its first choice is the node at the position `index % nodes`.
     pub(super) async fn new(index: usize, shared: Arc<Shared>) -> Result<Self, BoxError> {
         let identity = Identity::self_signed(&P256Signer::generate(), &format!("agents/{}", agent_id(index)), now())?;
-        let (number, count) = (u32::try_from(index)?, shared.nodes.len());
+        let number = u32::try_from(index)?;
+        let count = shared.nodes.len();
         let mut endpoints: Vec<_> = shared.nodes.iter().map(|(address, _)| address.clone()).collect();
         endpoints.rotate_left(index % count);
         // The agents of a node differ in their second choice.
@@ -189,10 +190,13 @@ impl Agent {
     /// Obtains the SVID of the entry with this number, and renews it at half of its lifetime. Never returns.
     pub(super) async fn run_workload(self: Arc<Self>, number: usize) {
         let half_life = self.shared.svid_ttl / 2;
+        let mut due = Instant::now();
         // The first renewal comes early, as if the workloads had started at different times.
-        let (mut due, mut pause, mut expires) = (Instant::now(), half_life.mul_f64(random_fraction()), None::<Instant>);
+        let mut pause = half_life.mul_f64(random_fraction());
+        let mut expires = None::<Instant>;
         loop {
-            let (mut backoff, mut has_failed) = (Backoff::default(), false);
+            let mut backoff = Backoff::default();
+            let mut has_failed = false;
             let mut is_missing = false;
             loop {
                 if !is_missing && expires.is_none_or(|expires| Instant::now() > expires) {
@@ -214,7 +218,8 @@ impl Agent {
                 counters.svid_millis.push(issued.duration_since(due).as_secs_f64() * 1e3);
                 counters.expired_svids += u64::from(expires.is_some_and(|expires| issued > expires));
             }
-            (due, expires) = (issued + pause, Some(issued + self.shared.svid_ttl));
+            due = issued + pause;
+            expires = Some(issued + self.shared.svid_ttl);
             pause = half_life.mul_f64(0.9 + 0.2 * random_fraction());
             tokio::time::sleep_until(due.into()).await;
         }
@@ -261,7 +266,8 @@ impl Agent {
     where
         F: Future<Output = Result<(), BoxError>>,
     {
-        let (mut backoff, mut moves) = (Backoff::default(), self.node.subscribe());
+        let mut backoff = Backoff::default();
+        let mut moves = self.node.subscribe();
         loop {
             let result = tokio::select! {
                 result = watch() => result,
@@ -280,7 +286,8 @@ impl Agent {
 
     async fn watch_entries(&self) -> Result<(), BoxError> {
         let mut stream = self.client.agents().watch(WatchRequest {}).await?;
-        let (process, mut received) = (self.process_at(stream.address()), 0);
+        let process = self.process_at(stream.address());
+        let mut received = 0;
         while let Some(message) = stream.next().await? {
             received += message.entries.len() as u64;
             if message.has_more {
@@ -301,7 +308,8 @@ impl Agent {
     async fn watch_mesh(&self) -> Result<(), BoxError> {
         let request = mesh_request(agent::MeshConfig::default().max_outage);
         let mut stream = self.client.mesh().watch(request).await?;
-        let (process, mut json) = (self.process_at(stream.address()), Vec::<u8>::new());
+        let process = self.process_at(stream.address());
+        let mut json = Vec::<u8>::new();
         self.node.send_replace(process.0);
         let mut time_limit = MESH_HEARTBEAT_TIMEOUT.to_std();
         while let Some(message) = timeout(time_limit, stream.next()).await?? {
@@ -372,7 +380,8 @@ impl Agent {
                 let is_needed = missing.wait_for(|count| matches!(kind, Report::Bundle) && *count > 0);
                 drop(timeout(self.client.report_delay(), is_needed).await);
             }
-            let (requested, mut backoff) = (reporter.requested.load(SeqCst), Backoff::default());
+            let requested = reporter.requested.load(SeqCst);
+            let mut backoff = Backoff::default();
             while !self.record(Box::pin(self.send(kind)).await) {
                 backoff.wait().await;
             }
@@ -421,7 +430,8 @@ impl Agent {
     fn record(&self, result: Result<(), BoxError>) -> bool {
         let Err(error) = result else { return true };
         let mut counters = self.shared.counters.lock();
-        (counters.failures, counters.last_failure) = (counters.failures + 1, error.to_string());
+        counters.failures += 1;
+        counters.last_failure = error.to_string();
         false
     }
 

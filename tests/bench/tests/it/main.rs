@@ -24,6 +24,7 @@ fn backup_benchmarks_run() {
 /// Runs the benchmarks, and asserts that they succeed and print `last_result`.
 fn check(arguments: &[&str], last_result: &str) {
     let output = Command::new(env!("CARGO_BIN_EXE_bench")).args(arguments).output().expect("should start");
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && stdout.contains(last_result), "{stdout}{stderr}");
 }

@@ -54,7 +54,8 @@ pub fn check(operations: &[Operation]) -> Vec<Violation> {
 /// Checks the versions that one node lists at the end of the run against the acknowledged writes.
 #[must_use]
 pub fn check_versions(operations: &[Operation], node: usize, versions: &BTreeSet<u32>) -> Vec<Violation> {
-    let (mut violations, version_count) = (Vec::new(), versions.len());
+    let mut violations = Vec::new();
+    let version_count = versions.len();
     let acknowledged = operations.iter().filter(|operation| operation.is_write()).filter_map(Operation::version);
     for version in acknowledged.filter(|version| !versions.contains(version)) {
         violations
@@ -127,7 +128,9 @@ fn find_stale_responses(operations: &[Operation]) -> Vec<Violation> {
     by_start.sort_by_key(|operation| operation.start);
     let mut earlier: Vec<&Operation> = by_start.iter().copied().filter(|o| o.version().is_some()).collect();
     earlier.sort_by_key(|operation| operation.end);
-    let (mut violations, mut newest, mut next) = (Vec::new(), None::<&Operation>, 0);
+    let mut violations = Vec::new();
+    let mut newest = None::<&Operation>;
+    let mut next = 0;
     for operation in by_start {
         while let Some(completed) = earlier.get(next).filter(|earlier| earlier.end < operation.start) {
             if newest.is_none_or(|newest| newest.version() < completed.version()) {

@@ -81,7 +81,8 @@ impl Specification for KeySpec {
     }
 
     fn apply(Step(call, outcome): &Step, state: &KeyState) -> (bool, KeyState) {
-        let (exists, usable) = (state.version > 0, state.version > 0 && state.enabled);
+        let exists = state.version > 0;
+        let usable = state.version > 0 && state.enabled;
         let next = match call {
             Call::Create if !exists => KeyState { version: 1, enabled: true },
             Call::Rotate if usable => KeyState { version: state.version + 1, ..*state },

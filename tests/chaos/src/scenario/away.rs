@@ -51,7 +51,8 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
         for index in 0..last {
             cluster.wait_caught_up(index).await?;
         }
-        let (recovery_start, name) = (Instant::now(), format!("after-{round}"));
+        let recovery_start = Instant::now();
+        let name = format!("after-{round}");
         for args in [&["key", "create", &name][..], &["key", "rotate", "kept"], &["key", "describe", "kept"]] {
             if let Err(reason) = run_with_retries(&admin, &shift, args) {
                 report.fail(format!("admin command failed at {shift}: `{}`: {reason}", args.join(" ")));

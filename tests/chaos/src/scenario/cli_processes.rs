@@ -42,12 +42,14 @@ impl Admin {
     pub(super) async fn enroll(cluster: &Cluster, name: &str) -> Result<Self, BoxError> {
         let credentials_dir = CredentialsDir::create(cluster.dir().join(format!("credentials-{name}")))?;
         let signer = credentials_dir.create_key(&Protection::DangerousUnencrypted)?;
-        let (clients, principal) = (&cluster.clients, format!("operators/{name}"));
+        let clients = &cluster.clients;
+        let principal = format!("operators/{name}");
         let request =
             wire::EnrollOperatorRequest { operator_id: name.into(), spki: signer.spki_der(), ..Default::default() };
         clients.all.operators().enroll(request).await?;
         for role in ["key-admin", "key-user"] {
-            let (principal, role) = (principal.clone(), role.into());
+            let principal = principal.clone();
+            let role = role.into();
             let binding = wire::Binding { principal, role, scope: "namespaces/default".into(), ..Default::default() };
             let request = wire::GrantRoleRequest { binding: Some(binding), ..Default::default() };
             clients.all.operators().grant_role(request).await?;

@@ -41,7 +41,8 @@ pub(super) async fn run(
     let schedule = ScheduledKey::create(&clients, "jumping").await?;
     let pending_keys = PendingKeys::create(&clients).await?;
     for offset_secs in JUMPS_SECS {
-        let (leader, from) = (harness.cluster.leader().await?, Instant::now());
+        let leader = harness.cluster.leader().await?;
+        let from = Instant::now();
         clocks.set(leader, offset_secs)?;
         // A single node is its own majority.
         if nodes > 1 {
@@ -89,7 +90,8 @@ pub(super) async fn run(
 /// Checks that cluster time has not followed the wrong clocks.
 async fn check_cluster_time(clients: &ClusterClients, report: &mut ScenarioReport) -> Result<(), BoxError> {
     let status = wait_for("the status", async || status(&clients.all).await).await?;
-    let (time, now) = (timestamp_to_time(status.cluster_time.as_ref()), now());
+    let time = timestamp_to_time(status.cluster_time.as_ref());
+    let now = now();
     if time.since(now).max(now.since(time)) > CLOCK_SKEW_MAX {
         report.fail(format!("cluster time is {time} at {now}"));
     }
@@ -169,7 +171,9 @@ impl PendingKeys {
     }
 
     async fn restore_and_decrypt(self, clients: &ClusterClients) -> Result<(), BoxError> {
-        let (name, ciphertext, keys) = (self.destroyed_key, self.ciphertext, clients.all.keys());
+        let name = self.destroyed_key;
+        let ciphertext = self.ciphertext;
+        let keys = clients.all.keys();
         keys.restore(kms::RestoreKeyRequest { name: name.clone(), ..Default::default() }).await?;
         keys.enable(kms::EnableKeyRequest { name, ..Default::default() }).await?;
         let request = kms::DecryptRequest { parent: "namespaces/waiting".into(), ciphertext, ..Default::default() };

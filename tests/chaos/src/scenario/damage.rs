@@ -116,7 +116,8 @@ async fn run_round(
     rng: &mut SeededRng,
     keys: &mut BTreeMap<String, u32>,
 ) -> Result<RoundResult, BoxError> {
-    let (leader, count) = (cluster.leader().await?, cluster.nodes.len());
+    let leader = cluster.leader().await?;
+    let count = cluster.nodes.len();
     let nth_from_leader = |n: usize| (leader + n) % count;
     // Only a bare majority, including the leader, gets the newest writes. A random node of that majority is corrupted.
     let majority: Vec<usize> = (0..=count / 2).map(nth_from_leader).collect();
@@ -274,7 +275,8 @@ fn corrupt_file(dir: &Path, case: CorruptionCase, rng: &mut SeededRng) -> Result
 }
 
 fn files_under(dir: &Path) -> Result<Vec<PathBuf>, BoxError> {
-    let (mut files, mut pending_dirs) = (Vec::new(), vec![dir.to_owned()]);
+    let mut files = Vec::new();
+    let mut pending_dirs = vec![dir.to_owned()];
     while let Some(dir) = pending_dirs.pop() {
         for entry in std::fs::read_dir(&dir)? {
             let entry = entry?;

@@ -58,7 +58,8 @@ pub(super) async fn run(
     }
     let request = UpdateSecuritySettingsRequest { deferred_audit_sync: Some(true), ..Default::default() };
     client.security().update_settings(request).await?;
-    let (all, mut lost) = (disks.len(), 0);
+    let all = disks.len();
+    let mut lost = 0;
     let faults = [(Fault::Kill, all), (Fault::StopThenPowerCut, 1), (Fault::PowerCut, 1), (Fault::PowerCut, all)];
     let extra_cuts = [(Fault::PowerCut, all); EXTRA_CUTS_MAX];
     for (round, (fault, victims)) in faults.into_iter().chain(extra_cuts).enumerate() {
@@ -97,12 +98,15 @@ async fn inject(
     fault: Fault,
     victims: usize,
 ) -> Result<Vec<LogResult>, BoxError> {
-    let (client, victims) = (cluster.clients.all.clone(), Vec::from_iter(0..victims));
-    let (parent, key_id) = ("namespaces/default".to_owned(), format!("deferred-{round}"));
+    let client = cluster.clients.all.clone();
+    let victims = Vec::from_iter(0..victims);
+    let parent = "namespaces/default".to_owned();
+    let key_id = format!("deferred-{round}");
     let key = client.keys().create(kms::CreateKeyRequest { parent, key_id, ..Default::default() }).await?.name;
     let delay = |node: &usize| SyncFaultInjector::attach(cluster.node(*node)?.pid()?, SYNC_DELAY);
     let delays = victims.iter().map(delay).collect::<Result<Vec<_>, BoxError>>()?;
-    let (mut callers, mut answered) = (JoinSet::new(), Vec::new());
+    let mut callers = JoinSet::new();
+    let mut answered = Vec::new();
     for node in &cluster.clients.per_node {
         let count = Arc::new(AtomicUsize::new(0));
         for _ in 0..CALLERS_PER_NODE {
@@ -112,7 +116,8 @@ async fn inject(
     }
     let is_busy = async || answered.iter().all(|count| count.load(Ordering::Relaxed) >= CALLS_BEFORE_FAULT);
     wait_until("encryptions on every node", is_busy).await?;
-    let (before, dir) = (heads(&client).await?, cluster.dir().to_owned());
+    let before = heads(&client).await?;
+    let dir = cluster.dir().to_owned();
     // The callers must keep running while this thread waits for processes.
     tokio::task::block_in_place(|| stop_nodes(cluster, &dir, disks, fault, &victims))?;
     callers.shutdown().await;
@@ -130,7 +135,8 @@ async fn inject(
     for node in cluster.clients.verifying_clients() {
         after = complete_heads(&node).await?;
     }
-    let (logs, mut results) = (logs_of_encryptions(&client, key).await?, Vec::new());
+    let logs = logs_of_encryptions(&client, key).await?;
+    let mut results = Vec::new();
     for (number, answered) in (1..).zip(answered) {
         let log = format!("node-{number}");
         let new_gaps = after.gaps.iter().filter(|gap| gap.log == log && !before.gaps.contains(gap));
@@ -186,7 +192,9 @@ async fn complete_heads(client: &Client) -> Result<GetHeadsResponse, BoxError> {
 
 /// Returns the name of the log of each record of a successful encryption with `key`.
 async fn logs_of_encryptions(client: &Client, key: String) -> Result<Vec<String>, BoxError> {
-    let (action, outcome, mut logs) = ("CryptoService.Encrypt".to_owned(), "allow".to_owned(), Vec::new());
+    let action = "CryptoService.Encrypt".to_owned();
+    let outcome = "allow".to_owned();
+    let mut logs = Vec::new();
     let mut request = SearchRequest { resource: key, action, outcome, page_size: 1_000, ..Default::default() };
     loop {
         let page = client.audit().search(request.clone()).await?;

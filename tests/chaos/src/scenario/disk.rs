@@ -95,7 +95,8 @@ pub(super) async fn hung(config: &ScenarioConfig, report: &mut ScenarioReport) -
     for round in 0..config.rounds {
         let victim = victim(&harness, round + 1).await?;
         let clients = harness.cluster.clients.clone();
-        let (victim_id, other) = (u64::try_from(victim)? + 1, clients.node_client((victim + 1) % config.nodes)?);
+        let victim_id = u64::try_from(victim)? + 1;
+        let other = clients.node_client((victim + 1) % config.nodes)?;
         let from = Instant::now();
         let freeze = Freeze::start(&disks.get(victim).ok_or("node index out of range")?.mount_point)?;
         wait_until("another leader to report the node as unhealthy", async || {

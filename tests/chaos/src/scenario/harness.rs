@@ -66,7 +66,9 @@ impl Harness {
         for first in 0..config.nodes {
             gap_clients.push(cluster.clients.new_client(first).await?);
         }
-        let (outages, gaps, next_gap_key) = (Vec::new(), Vec::new(), AtomicU32::new(0));
+        let outages = Vec::new();
+        let gaps = Vec::new();
+        let next_gap_key = AtomicU32::new(0);
         let harness = Self { cluster, probes, outages, workload, schedule, gaps, gap_clients, next_gap_key };
         harness.wait_for_writes(20).await?;
         Ok(harness)

@@ -75,7 +75,8 @@ pub(super) async fn upgrade(config: &ScenarioConfig, report: &mut ScenarioReport
 
 /// Drains, stops and starts every node, with the leader last, as an operator would.
 async fn rolling_restart(harness: &mut Harness, gaps: &mut WriteGaps) -> Result<(), BoxError> {
-    let (leader, count) = (harness.cluster.leader().await?, harness.cluster.nodes.len());
+    let leader = harness.cluster.leader().await?;
+    let count = harness.cluster.nodes.len();
     for node in (1..=count).map(|n| (leader + n) % count) {
         let from = gaps.baseline().await;
         let drain = wire::DrainNodeRequest { node: node_id(node)?, ..Default::default() };

@@ -38,7 +38,8 @@ pub(super) async fn one_way(config: &ScenarioConfig, report: &mut ScenarioReport
     let mut partitioned = PartitionHarness::start(config).await?;
     let mut rng = SeededRng::new(config.seed);
     for round in 0..config.rounds {
-        let (targets_leader, block_inbound) = (round % 4 < 2, round % 2 == 0);
+        let targets_leader = round % 4 < 2;
+        let block_inbound = round % 2 == 0;
         let leader = partitioned.harness.cluster.leader().await?;
         let victim =
             if targets_leader { leader } else { partitioned.harness.cluster.follower(rng.below(config.nodes)).await? };
@@ -130,7 +131,9 @@ pub(super) async fn alone(config: &ScenarioConfig, report: &mut ScenarioReport) 
         outage.push(Outage { node: victim, from, until });
     }
     let results = partitioned.harness.finish(report).await?;
-    let (mut served, mut too_early, mut too_late) = (0, 0, 0);
+    let mut served = 0;
+    let mut too_early = 0;
+    let mut too_late = 0;
     for result in &results {
         let Some(outage) = outage
             .iter()
@@ -139,8 +142,8 @@ pub(super) async fn alone(config: &ScenarioConfig, report: &mut ScenarioReport) 
             continue;
         };
         // The lease was last renewed at most a third of its duration before the partition.
-        let (earliest, latest) =
-            (outage.from + LEASE_DURATION * 2 / 3 - LEASE_MARGIN, outage.from + LEASE_DURATION + LEASE_MARGIN);
+        let earliest = outage.from + LEASE_DURATION * 2 / 3 - LEASE_MARGIN;
+        let latest = outage.from + LEASE_DURATION + LEASE_MARGIN;
         match &result.error {
             None if result.start > latest => too_late += 1,
             None => served += u32::from(result.kind == ProbeKind::Decrypt),

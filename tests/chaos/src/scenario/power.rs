@@ -47,8 +47,9 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
     let mut cluster = Cluster::bootstrap(&config.dir, node_configs.collect::<Result<_, _>>()?).await?;
     let injectors = disable_syncs_if_requested(&mut cluster)?;
     let writers = Writers::start(&cluster.clients).await?;
-    let (mut rng, mut recovery_times, mut cut_counts) =
-        (SeededRng::new(config.seed), Vec::new(), vec![0; config.nodes]);
+    let mut rng = SeededRng::new(config.seed);
+    let mut recovery_times = Vec::new();
+    let mut cut_counts = vec![0; config.nodes];
     let mut ignored_acks = 0;
     for round in 0..usize::try_from(config.rounds)? {
         writers.pause_at(usize::MAX);
@@ -102,7 +103,8 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
 
 /// Verifies that a simulated power cut loses unsynced data and only that. Otherwise this scenario could never fail.
 fn self_test_power_cut(scratch: &Path, disk: &LoopDisk) -> Result<(), BoxError> {
-    let (kept, lost) = (disk.mount_point.join("kept"), disk.mount_point.join("lost"));
+    let kept = disk.mount_point.join("kept");
+    let lost = disk.mount_point.join("lost");
     let mut synced = File::create(&kept)?;
     synced.write_all(b"written")?;
     synced.sync_all()?;
@@ -159,7 +161,8 @@ pub(super) struct LoopDisk {
 
 impl LoopDisk {
     pub(super) fn create(parent_dir: &Path, number: usize) -> Result<Self, BoxError> {
-        let (image, mount_point) = (parent_dir.join(format!("disk-{number}.img")), node_dir(parent_dir, number));
+        let image = parent_dir.join(format!("disk-{number}.img"));
+        let mount_point = node_dir(parent_dir, number);
         std::fs::create_dir_all(&mount_point)?;
         File::create(&image)?.set_len(IMAGE_BYTES)?;
         run_command("mkfs.ext4", ["-q".as_ref(), "-F".as_ref(), image.as_os_str()])?;
@@ -341,7 +344,8 @@ async fn save_ciphertext(state: &WriterState, client: &Client, name: &str) {
 
 /// Returns the key ID of every key that a node lists, by name.
 async fn keys(client: &Client) -> Result<BTreeMap<String, String>, BoxError> {
-    let (mut listed, mut page_token) = (BTreeMap::new(), String::new());
+    let mut listed = BTreeMap::new();
+    let mut page_token = String::new();
     loop {
         let request = kms::ListKeysRequest {
             parent: "namespaces/default".into(),

@@ -36,7 +36,8 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
         clients.push(cluster.clients.new_client_as(&agent, first).await?);
     }
     let stop = Arc::new(AtomicBool::new(false));
-    let (started, renewal_task) = (Instant::now(), tokio::spawn(renew(clients, request, Arc::clone(&stop))));
+    let started = Instant::now();
+    let renewal_task = tokio::spawn(renew(clients, request, Arc::clone(&stop)));
     for _ in 0..config.rounds {
         let from = Instant::now();
         let leader = cluster.leader().await?;
@@ -70,14 +71,16 @@ async fn renew(
     request: IssueX509SvidRequest,
     stop: Arc<AtomicBool>,
 ) -> Vec<Result<Duration, String>> {
-    let (mut in_flight, mut results) = (JoinSet::new(), Vec::new());
+    let mut in_flight = JoinSet::new();
+    let mut results = Vec::new();
     let mut ticker = tokio::time::interval(RENEWAL_INTERVAL);
     for client in clients.iter().cycle() {
         if stop.load(Ordering::Relaxed) {
             break;
         }
         ticker.tick().await;
-        let (client, request) = (client.clone(), request.clone());
+        let client = client.clone();
+        let request = request.clone();
         in_flight.spawn(async move {
             let started = Instant::now();
             client.svids().issue_x509(request).await.map(|_| started.elapsed()).map_err(|error| error.to_string())

@@ -58,7 +58,8 @@ impl ScheduledKey {
     /// Checks that the key was not rotated more often than was due, and that its versions are consecutive and caused by
     /// the schedule.
     pub(super) async fn check(self, clients: &ClusterClients, report: &mut ScenarioReport) -> Result<(), BoxError> {
-        let (mut versions, mut page_token) = (Vec::new(), String::new());
+        let mut versions = Vec::new();
+        let mut page_token = String::new();
         loop {
             let request = kms::ListKeyVersionsRequest {
                 parent: self.key_name(),

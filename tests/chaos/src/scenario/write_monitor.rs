@@ -30,7 +30,8 @@ struct MonitorState {
 
 impl WriteMonitor {
     pub(super) async fn start(clients: &ClusterClients) -> Result<Self, BoxError> {
-        let (state, mut writers) = (Arc::new(MonitorState::default()), Vec::new());
+        let state = Arc::new(MonitorState::default());
+        let mut writers = Vec::new();
         for first in 0..clients.per_node.len() {
             writers.push(tokio::spawn(write_loop(Arc::clone(&state), clients.new_client(first).await?)));
         }

@@ -90,7 +90,8 @@ fn write_public_key(cluster: &Cluster, operator: &Operator, file: &str) {
 async fn role_scope_defaults_to_namespace() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let app = cluster.enroll("app", None).await;
-    let (root, app) = (Shell(&cluster, &cluster.root), Shell(&cluster, &app));
+    let root = Shell(&cluster, &cluster.root);
+    let app = Shell(&cluster, &app);
     root.ok("namespace create pay");
     root.ok("key create other");
     write_private_file(cluster.scratch_dir().join("plain"), "secret");
@@ -172,7 +173,8 @@ async fn seal_changes_and_node_removal_need_approval() {
     wait_until("the learner to serve", async || Shell(&cluster, &cluster.root).run(&learner_command).0 == Some(0))
         .await;
     let mallory = enroll_admin(&cluster, "mallory").await;
-    let (root, mallory) = (Shell(&cluster, &cluster.root), Shell(&cluster, &mallory));
+    let root = Shell(&cluster, &cluster.root);
+    let mallory = Shell(&cluster, &mallory);
     root.ok("auth approval set-rules --required 1");
     write_private_file(cluster.scratch_dir().join("passphrase"), PASSPHRASE);
 
@@ -207,7 +209,8 @@ async fn seal_changes_and_node_removal_need_approval() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn single_admin_can_suspend_but_not_remove_approver() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
-    let (mallory, alice) = (enroll_admin(&cluster, "mallory").await, enroll_admin(&cluster, "alice").await);
+    let mallory = enroll_admin(&cluster, "mallory").await;
+    let alice = enroll_admin(&cluster, "alice").await;
     cluster.enroll("app", None).await;
     let [root, mallory, alice] = [&cluster.root, &mallory, &alice].map(|operator| Shell(&cluster, operator));
     root.ok("auth approval set-rules --required 1");
@@ -255,7 +258,8 @@ async fn used_approval_cannot_restore_dropped_seal() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let mallory = enroll_admin(&cluster, "mallory").await;
     let client = cluster.client_as(&mallory, &[0]).await;
-    let (root, mallory) = (Shell(&cluster, &cluster.root), Shell(&cluster, &mallory));
+    let root = Shell(&cluster, &cluster.root);
+    let mallory = Shell(&cluster, &mallory);
     root.ok("auth approval set-rules --required 1");
     let seal = Seal::Passphrase(PassphraseSeal { passphrase: PASSPHRASE.into() });
     let request =
@@ -274,7 +278,8 @@ async fn used_approval_cannot_restore_dropped_seal() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn admin_cannot_self_renew_or_block_own_removal() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
-    let (mallory, alice) = (enroll_admin(&cluster, "mallory").await, enroll_admin(&cluster, "alice").await);
+    let mallory = enroll_admin(&cluster, "mallory").await;
+    let alice = enroll_admin(&cluster, "alice").await;
     write_public_key(&cluster, &mallory, "mallory.pub");
     let [root, mallory, alice] = [&cluster.root, &mallory, &alice].map(|operator| Shell(&cluster, operator));
     mallory.ok("auth operator enroll mallory --public-key-file @mallory.pub --ttl 1h");
@@ -303,7 +308,8 @@ async fn admin_cannot_self_renew_or_block_own_removal() {
 async fn imports_need_approval_and_importable_key() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let alice = enroll_admin(&cluster, "alice").await;
-    let (root, alice) = (Shell(&cluster, &cluster.root), Shell(&cluster, &alice));
+    let root = Shell(&cluster, &cluster.root);
+    let alice = Shell(&cluster, &alice);
     root.ok("key create wrapping --algorithm rsa-aes-key-wrap-3072-sha-256");
     root.ok("key create cards");
     write_private_file(cluster.scratch_dir().join("first"), &"1".repeat(32));
@@ -330,7 +336,8 @@ async fn node_names_and_addresses_are_reserved() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let registrar = cluster.enroll("registrar", None).await;
     cluster.grant(&registrar, "entry-admin", "cluster").await;
-    let (root, registrar) = (Shell(&cluster, &cluster.root), Shell(&cluster, &registrar));
+    let root = Shell(&cluster, &cluster.root);
+    let registrar = Shell(&cluster, &registrar);
     root.ok("namespace update default --dns-suffix example.org --dns-suffix chancery.internal");
     root.ok("ca issuer create lab --subject CN=Lab --self-signed");
     let names = "--dns-suffix example.org --dns-suffix chancery.internal --ip-range 192.0.2.0/24";
@@ -352,7 +359,8 @@ async fn only_admin_releases_admin_quarantine() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let registrar = cluster.enroll("registrar", None).await;
     cluster.grant(&registrar, "entry-admin", "namespaces/default").await;
-    let (root, registrar) = (Shell(&cluster, &cluster.root), Shell(&cluster, &registrar));
+    let root = Shell(&cluster, &cluster.root);
+    let registrar = Shell(&cluster, &registrar);
     root.ok("security identity quarantine web");
     registrar.fails("security identity release web", "only an admin");
     root.ok("security identity release web");
@@ -400,7 +408,8 @@ async fn expiring_credentials_are_reported_and_renewable() {
 async fn permission_error_reports_missing_role() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let app = cluster.enroll("app", None).await;
-    let (root, app) = (Shell(&cluster, &cluster.root), Shell(&cluster, &app));
+    let root = Shell(&cluster, &cluster.root);
+    let app = Shell(&cluster, &app);
     for line in ["key create z", "key list", "entry list", "key alias create a --key z", "namespace create pay"] {
         let text = app.fails(line, "you have no role");
         assert!(text.contains("PERMISSION_DENIED") && !text.contains("try:"), "{line}: {text}");

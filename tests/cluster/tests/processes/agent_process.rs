@@ -51,10 +51,8 @@ async fn agent_accepts_any_http2_authority() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_attests_callers_without_so_peerpidfd() {
     let (cluster, mut launch_command) = cluster_with_agent_command().await;
-    let (source, library) = (
-        write_private_file(cluster.scratch_dir().join("old.c"), OLD_KERNEL_SHIM),
-        cluster.scratch_dir().join("old.so"),
-    );
+    let source = write_private_file(cluster.scratch_dir().join("old.c"), OLD_KERNEL_SHIM);
+    let library = cluster.scratch_dir().join("old.so");
     let build_status = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).status();
     assert!(build_status.expect("C compiler should run").success());
     create_entry(&cluster, "app", &own_uid_selector());
@@ -67,7 +65,8 @@ async fn agent_attests_callers_without_so_peerpidfd() {
 async fn path_selector_survives_executable_replacement() {
     let (cluster, mut launch_command) = cluster_with_agent_command().await;
     let directory = cluster.scratch_dir().canonicalize().expect("exists");
-    let (path, new) = (directory.join("svc"), directory.join("new"));
+    let path = directory.join("svc");
+    let new = directory.join("new");
     // Copy the file in a child process. If this process opened it for writing, another test's fork could inherit the
     // descriptor and cause ETXTBSY.
     assert!(Command::new("cp").arg(command().get_program()).arg(&path).status().expect("runs").success());
@@ -144,7 +143,8 @@ async fn displaced_agent_reattests_with_new_key() {
         drop(start_agent(&cluster, name, &mut attesting_agent_command(&cluster, name, &evidence, 0)).await);
         run_ok(&cluster, &["agent", "evict", "host-1"]);
     }
-    let (displaced_key, evidence) = (key(), write_evidence(&cluster, &issuer_key));
+    let displaced_key = key();
+    let evidence = write_evidence(&cluster, &issuer_key);
     create_entry(&cluster, "app", &own_uid_selector());
     let agent =
         start_agent(&cluster, "original", &mut attesting_agent_command(&cluster, "original", &evidence, 0)).await;

@@ -73,7 +73,8 @@ async fn api_root_supports_rotation_and_extra_names() {
     let prepared: Value =
         serde_json::from_str(&run_ok(&cluster, &["ca", "root", "prepare", "-o", "json"])).expect("JSON");
     let field = |index: usize, name: &str| prepared["roots"][index][name].as_str().expect("text").to_owned();
-    let (both_roots, new_root) = (run_ok(&cluster, &["ca", "root"]), field(1, "certificate"));
+    let both_roots = run_ok(&cluster, &["ca", "root"]);
+    let new_root = field(1, "certificate");
     handshake(&cluster.nodes[0], &both_roots, "127.0.0.1").expect("before activation");
     handshake(&cluster.nodes[0], &new_root, "127.0.0.1").expect_err("prepared root should not sign before activation");
     assert!(!cluster.cli(&cluster.root, &["ca", "root", "activate", &field(0, "id")]).status.success());
@@ -127,7 +128,8 @@ fn handshake(node: &Node, pem: &str, server_name: &str) -> std::io::Result<Vec<u
 /// Returns an unrelated root certificate, a certificate for 127.0.0.1 issued by it, and that certificate's key, all as
 /// PEM.
 fn company_certificate() -> (String, String, String) {
-    let (root_key, key) = (P256Signer::generate(), P256Signer::generate());
+    let root_key = P256Signer::generate();
+    let key = P256Signer::generate();
     let serial = || ca::Serial::from_random(crypto::entropy::array());
     let root = ca::generate_api_root(&root_key, serial()).expect("should generate a root");
     let signing_request = ca::NodeSigningRequest {

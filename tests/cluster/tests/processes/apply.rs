@@ -56,7 +56,8 @@ impl Shell<'_> {
 async fn files_are_validated_applied_exported_and_approved() {
     let start = || Cluster::start(ClusterSpec::with_nodes(1));
     let (cluster, empty) = tokio::join!(start(), start());
-    let (alice, ci) = (cluster.enroll("alice", None).await, cluster.enroll("ci", None).await);
+    let alice = cluster.enroll("alice", None).await;
+    let ci = cluster.enroll("ci", None).await;
     let root = Shell { cluster: &cluster, operator: &cluster.root, dir: cluster.scratch_dir() };
     let other = Shell { cluster: &empty, operator: &empty.root, ..root };
     check_validation(&root);

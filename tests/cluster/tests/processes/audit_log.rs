@@ -125,7 +125,8 @@ async fn check_key_usage(cluster: &Cluster, root: &Client, rounds: usize) {
     let name = "namespaces/default/keys/orders".to_owned();
     let request = kms::EncryptRequest { name, plaintext: b"x".to_vec(), ..Default::default() };
     let ciphertext = root.crypto().encrypt(request).await.expect("encrypts").ciphertext;
-    let (parent, destination_name) = ("namespaces/default".to_owned(), create_key(root, "archive").await);
+    let parent = "namespaces/default".to_owned();
+    let destination_name = create_key(root, "archive").await;
     let request = kms::ReEncryptRequest { parent, ciphertext, destination_name, ..Default::default() };
     root.crypto().re_encrypt(request).await.expect("re-encrypts");
     assert_eq!(uses("key usage archive").await[0]["action"], "CryptoService.ReEncrypt");
@@ -234,7 +235,8 @@ async fn tampered_record_fails_read_verify_and_startup() {
         let [file] = files.as_slice() else { panic!("expected one file, found {files:?}") };
         let bytes = std::fs::read(file).expect("reads");
         // Edit the text of an early record rather than a length or checksum, as an attacker hiding an action would.
-        let (from, to) = (b"operators/root", b"operators/r00t");
+        let from = b"operators/root";
+        let to = b"operators/r00t";
         let offset = bytes
             .windows(from.len())
             .position(|window| window == from)
@@ -265,7 +267,8 @@ async fn tampered_record_fails_read_verify_and_startup() {
 
 /// Sends seven requests: three succeed (one is a mutation), two are denied (one is a mutation), and two fail.
 async fn send_mixed_requests(client: &Client) {
-    let (key, other) = ("namespaces/default/keys/orders", "namespaces/default/keys/other");
+    let key = "namespaces/default/keys/orders";
+    let other = "namespaces/default/keys/other";
     let encrypt =
         |name: &str, plaintext: Vec<u8>| kms::EncryptRequest { name: name.into(), plaintext, ..Default::default() };
     let ciphertext = client.crypto().encrypt(encrypt(key, b"x".to_vec())).await.expect("encrypts").ciphertext;
@@ -291,7 +294,8 @@ async fn send_mixed_requests(client: &Client) {
 
 /// Returns all audit records of `principal` that the node's search finds.
 async fn search(client: &Client, principal: &str) -> Vec<wire::Record> {
-    let (mut records, mut page_token) = (Vec::new(), String::new());
+    let mut records = Vec::new();
+    let mut page_token = String::new();
     loop {
         let request =
             wire::SearchRequest { principal: principal.into(), page_size: 200, page_token, ..Default::default() };

@@ -31,8 +31,8 @@ impl BackupFixture {
     /// Like `new`, but appends `settings` to the node's configuration file.
     pub(crate) async fn with_settings(settings: &str) -> Self {
         let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
-        let (identity, backup) =
-            (cluster.scratch_dir().join("identity.txt"), cluster.scratch_dir().join("one.chybackup"));
+        let identity = cluster.scratch_dir().join("identity.txt");
+        let backup = cluster.scratch_dir().join("one.chybackup");
         let keygen_output =
             parse_json(&cluster.cli(&cluster.root, &["backup", "keygen", "--out", path_str(&identity), "-o", "json"]));
         let recipient = keygen_output["recipient"].as_str().expect("output should contain a recipient").to_owned();
@@ -67,7 +67,8 @@ impl BackupFixture {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cli_creates_verifies_and_restores_backup() {
     let fixture = BackupFixture::new().await;
-    let (backup, identity) = (path_str(&fixture.backup), path_str(&fixture.identity));
+    let backup = path_str(&fixture.backup);
+    let identity = path_str(&fixture.identity);
     let client = fixture.cluster.client().await;
     let name = "namespaces/default/keys/orders".to_owned();
     let encrypted = client

@@ -41,7 +41,8 @@ impl Baseline {
             .stdin(Stdio::null())
             .output()
             .expect("runs");
-        let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{}: `{line}` failed: {stdout}{stderr}\n{}", self.name, self.node.log());
         stdout.into_owned()
     }

@@ -24,7 +24,8 @@ async fn token_authenticates_until_revoked() {
     assert!(created.status.success() && !token.contains(char::is_whitespace), "stdout must hold only the token");
 
     // Like a CI job, these commands have no credentials directory unless `variables` names one.
-    let (address, cluster_key) = (cluster.nodes[0].api_address(), cluster.key_hash.to_hex());
+    let address = cluster.nodes[0].api_address();
+    let cluster_key = cluster.key_hash.to_hex();
     let run = |variables: &[(&str, &str)], arguments: &[&str]| {
         let mut cli = command();
         cli.env("XDG_CONFIG_HOME", cluster.scratch_dir()).env("CHANCERY_ADDR", address.to_string());
@@ -56,11 +57,13 @@ async fn token_authenticates_until_revoked() {
 
     let identity = Credentials::bearer(BearerToken::from_file(&path).expect("reads"));
     let client = Client::connect(Config::new(vec![address.clone()], identity, cluster.key_hash)).await;
-    let (crypto, start) = (client.expect("connects").crypto(), EncryptStreamStart { name: key, ..Default::default() });
+    let crypto = client.expect("connects").crypto();
+    let start = EncryptStreamStart { name: key, ..Default::default() };
     crypto.encrypt_stream(start, b"order".as_slice(), tokio::io::sink()).await.expect("a stream carries the token");
 
     let dir = CredentialsDir::create(cluster.scratch_dir().join("chancery/default")).expect("creates");
-    let (name, endpoints) = (cluster.root.name().to_owned(), vec![address.clone()]);
+    let name = cluster.root.name().to_owned();
+    let endpoints = vec![address.clone()];
     let profile = Profile { name, cluster_id: cluster.id, cluster_key_hash: cluster.key_hash, endpoints };
     dir.write_profile(&profile).and_then(|()| dir.write_login(&token)).expect("saves the token as a login");
     assert!(run(&[], &["auth", "whoami"]).status.success());

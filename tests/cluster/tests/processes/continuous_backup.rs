@@ -32,7 +32,8 @@ async fn start(dir: &Path) -> BackupFixture {
 /// Restores a new node from `source`, and returns it with the command's output.
 fn restore(fixture: &BackupFixture, number: usize, source: &Path) -> (Node, Value) {
     let restored_node = Node::new(fixture.cluster.scratch_dir(), number, ClusterSpec::with_nodes(1));
-    let (listen_flags, identity) = (restored_node.listen_flags(), path_str(&fixture.identity));
+    let listen_flags = restored_node.listen_flags();
+    let identity = path_str(&fixture.identity);
     let mut arguments = vec!["backup", "restore", "--backup", path_str(source), "--backup-key", identity, "-o", "json"];
     arguments.extend(["--seal", "file", "--data-dir", path_str(restored_node.dir())]);
     arguments.extend(listen_flags.iter().map(String::as_str));
@@ -85,9 +86,10 @@ async fn restore_with_log_keeps_revocations_without_quarantine() {
     std::fs::create_dir(&destination).expect("creates");
     let mut fixture = start(&destination).await;
     let client = fixture.cluster.client().await;
-    let (destroyed_key, live_key) = ("namespaces/default/keys/orders".to_owned(), create_key(&client, "kept").await);
-    let (destroyed_ciphertext, live_ciphertext) =
-        (encrypt(&fixture, &destroyed_key).await, encrypt(&fixture, &live_key).await);
+    let destroyed_key = "namespaces/default/keys/orders".to_owned();
+    let live_key = create_key(&client, "kept").await;
+    let destroyed_ciphertext = encrypt(&fixture, &destroyed_key).await;
+    let live_ciphertext = encrypt(&fixture, &live_key).await;
     let carol = fixture.cluster.enroll("carol", None).await;
     fixture.cluster.grant(&carol, "key-user", "namespaces/default").await;
     let subject_ciphertext = dir.path().join("subject.enc");
@@ -129,7 +131,8 @@ async fn restore_with_log_keeps_revocations_without_quarantine() {
     fixture.cluster.nodes = vec![restored_node];
     let client = fixture.cluster.client().await;
     let decrypt = async |ciphertext: &[u8]| {
-        let (parent, ciphertext) = ("namespaces/default".into(), ciphertext.to_vec());
+        let parent = "namespaces/default".into();
+        let ciphertext = ciphertext.to_vec();
         client.crypto().decrypt(kms::DecryptRequest { parent, ciphertext, ..Default::default() }).await
     };
     wait_until("the remaining key to decrypt without a namespace release", async || {
@@ -149,7 +152,8 @@ async fn restore_with_log_keeps_revocations_without_quarantine() {
 
 /// Trusts the identity provider `corp`, and returns files with bearer JWTs for `alice` and `bob`.
 fn trust_provider(fixture: &BackupFixture) -> [PathBuf; 2] {
-    let (key, dir) = (P256Signer::generate(), fixture.cluster.scratch_dir());
+    let key = P256Signer::generate();
+    let dir = fixture.cluster.scratch_dir();
     let point = key.public_point();
     let [x, y] = [&point[1..33], &point[33..]].map(|half| URL_SAFE_NO_PAD.encode(half));
     let jwks = json!({"keys": [{"kty": "EC", "use": "sig", "crv": "P-256", "kid": "k1", "x": x, "y": y}]});
@@ -158,7 +162,8 @@ fn trust_provider(fixture: &BackupFixture) -> [PathBuf; 2] {
         ["auth", "identity-provider", "create", "corp", "--url", ISSUER_URL, "--jwks", path_str(&jwks), "-o", "json"];
     parse_json(&fixture.cli(&[&create[..], &["--accept-bearer-jwts", "--require-claim", "org=acme"]].concat()));
     let now = now().as_unix_seconds();
-    let (audience, expires) = (fixture.cluster.id.audience(), now + 600);
+    let audience = fixture.cluster.id.audience();
+    let expires = now + 600;
     ["alice", "bob"].map(|name| {
         let claims =
             json!({"iss": ISSUER_URL, "aud": audience, "iat": now, "exp": expires, "sub": name, "org": "acme"});

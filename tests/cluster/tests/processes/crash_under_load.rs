@@ -120,7 +120,8 @@ async fn retry_acknowledged_writes(
 /// Checks that a key's versions on one node are 1, 2, 3, ... without gaps, and match the acknowledged writes exactly.
 /// In these tests, every write is acknowledged.
 pub(crate) async fn check_versions(client: &Client, key: &str, writes: &[AcknowledgedWrite]) -> Result<(), String> {
-    let (mut actual_versions, mut page_token) = (Vec::new(), String::new());
+    let mut actual_versions = Vec::new();
+    let mut page_token = String::new();
     loop {
         let request =
             kms::ListKeyVersionsRequest { parent: key.to_owned(), page_size: 1_000, page_token, ..Default::default() };
@@ -142,7 +143,8 @@ pub(crate) async fn check_versions(client: &Client, key: &str, writes: &[Acknowl
 
 impl LoadState {
     pub(crate) fn report(&self) -> String {
-        let (writes, reads) = (self.writes.load(Ordering::Relaxed), self.reads.load(Ordering::Relaxed));
+        let writes = self.writes.load(Ordering::Relaxed);
+        let reads = self.reads.load(Ordering::Relaxed);
         format!("{writes} writes, {reads} reads, errors: {:?}", self.errors.lock())
     }
 

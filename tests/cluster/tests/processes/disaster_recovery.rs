@@ -92,8 +92,9 @@ async fn backed_up_cluster() -> ShamirCluster {
 }
 
 fn restore(cluster: &ShamirCluster, node: &Node, data_dir: &Path, seal: &[&str]) -> Output {
-    let (backup, identity, listen_flags) =
-        (cluster.path("one.chybackup"), cluster.path("age.txt"), node.listen_flags());
+    let backup = cluster.path("one.chybackup");
+    let identity = cluster.path("age.txt");
+    let listen_flags = node.listen_flags();
     let mut arguments = vec!["backup", "restore", "--backup", path_str(&backup), "--backup-key", path_str(&identity)];
     arguments.extend(["--data-dir", path_str(data_dir)]);
     arguments.extend(listen_flags.iter().map(String::as_str).chain(seal.iter().copied()));
@@ -113,7 +114,8 @@ async fn unseal_remotely(cluster: &ShamirCluster, node: &Node, shares: &Path) {
 async fn restore_writes_only_inside_data_directory() {
     let cluster = backed_up_cluster().await;
     // As with /var/lib/chancery, the user can write to the data directory but not to its parent.
-    let (parent, data) = (cluster.path("lib"), cluster.path("lib/chancery"));
+    let parent = cluster.path("lib");
+    let data = cluster.path("lib/chancery");
     std::fs::create_dir_all(data.join("lost+found")).expect("creates");
     std::fs::set_permissions(&parent, Permissions::from_mode(0o555)).expect("chmod");
     // File permissions do not restrict the root user, so also check that the parent directory is not modified.
@@ -132,7 +134,8 @@ async fn restore_writes_only_inside_data_directory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_shamir_node_supports_remote_unseal_and_recovery() {
     let cluster = backed_up_cluster().await;
-    let (mut node, shares) = (cluster.new_node(2), cluster.path("new-shares"));
+    let mut node = cluster.new_node(2);
+    let shares = cluster.path("new-shares");
     let seal = ["--seal", "shamir", "--seal-shares-dir", path_str(&shares), "--seal-threshold", "2"];
     stdout(&restore(&cluster, &node, node.dir(), &seal));
     node.start(&[]);
@@ -167,8 +170,8 @@ async fn cluster_recovers_from_one_surviving_node() {
     let premature_recovery = run_offline("recover", &cluster.nodes[1], &[]);
     cluster.nodes[1].start(&[]);
     create_key(&cluster.node_client(1).await, "orders").await;
-    let (plain, encrypted) =
-        (write_private_file(cluster.scratch_dir().join("plain"), "an order"), cluster.scratch_dir().join("order.chy"));
+    let plain = write_private_file(cluster.scratch_dir().join("plain"), "an order");
+    let encrypted = cluster.scratch_dir().join("order.chy");
     stdout(
         &cluster.cli(&cluster.root, &["encrypt", "orders", "--in", path_str(&plain), "--out", path_str(&encrypted)]),
     );

@@ -28,7 +28,8 @@ async fn directory_is_rewrapped_and_old_version_can_be_disabled() {
         names.push(name);
     }
     for length in LENGTHS {
-        let (path, link) = (tree.path(&format!("orders/{length}")), format!("link-{length}"));
+        let path = tree.path(&format!("orders/{length}"));
+        let link = format!("link-{length}");
         fs::hard_link(&path, tree.path(&link)).expect("links");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("sets the mode");
         names.push(link);
@@ -176,7 +177,8 @@ struct Tree {
 impl Tree {
     async fn new() -> Self {
         let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
-        let (client, root) = (cluster.client().await, cluster.scratch_dir().join("tree"));
+        let client = cluster.client().await;
+        let root = cluster.scratch_dir().join("tree");
         create_key(&client, "orders").await;
         fs::create_dir(&root).expect("creates");
         Self { cluster, client, root }

@@ -122,7 +122,9 @@ async fn node_survives_locked_memory_exhaustion() {
 async fn sighup_reloads_log_level_and_certificates() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let scratch = cluster.scratch_dir().to_owned();
-    let (config, certificate, key) = (scratch.join("node.toml"), scratch.join("web.crt"), scratch.join("web.key"));
+    let config = scratch.join("node.toml");
+    let certificate = scratch.join("web.crt");
+    let key = scratch.join("web.key");
     let files = format!("certificate = {certificate:?}\nkey = {key:?}\n");
     let web = format!("[tls]\n{files}[web]\nlisten = '127.0.0.1:0'\n{files}");
     let configure = |level: &str| fs::write(&config, format!("{web}[log]\nlevel = '{level}'\n")).expect("writes");
@@ -133,7 +135,8 @@ async fn sighup_reloads_log_level_and_certificates() {
     cluster.nodes[0].start(&["--config", path_str(&config)]);
     cluster.wait_for_voters(&cluster.client().await).await;
     let node = &cluster.nodes[0];
-    let (web, send_sighup) = (listen_address(node, "web"), || must(node.signal(Signal::HUP)));
+    let web = listen_address(node, "web");
+    let send_sighup = || must(node.signal(Signal::HUP));
     assert!(serves_certificate(web, &first).await);
 
     let second = write_certificate(&certificate, &key);

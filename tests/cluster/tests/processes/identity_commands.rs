@@ -27,7 +27,8 @@ async fn check_ca_rotate_and_taint(cluster: &Cluster) {
     let output = run_ok(cluster, &["ca", "status"]);
     assert!(output.lines().any(|line| line.contains(&first[..16]) && line.contains("active")), "{output}");
     let rotated = cluster.cli(&cluster.root, &["ca", "rotate"]);
-    let (message, stderr) = (String::from_utf8_lossy(&rotated.stdout), String::from_utf8_lossy(&rotated.stderr));
+    let message = String::from_utf8_lossy(&rotated.stdout);
+    let stderr = String::from_utf8_lossy(&rotated.stderr);
     assert!(
         rotated.status.success() && message.contains(&format!("{first} of node-1 is being rotated")),
         "{message}{stderr}"
@@ -39,7 +40,8 @@ async fn check_ca_rotate_and_taint(cluster: &Cluster) {
     );
     assert_eq!(authority_states(cluster)[&first], "AUTHORITY_STATE_DRAINING");
 
-    let (second, before) = (wait_for_active_authority(cluster).await, bundle_roots(cluster));
+    let second = wait_for_active_authority(cluster).await;
+    let before = bundle_roots(cluster);
     let message = run_ok(cluster, &["ca", "taint", &second[..16]]);
     assert!(
         message.contains(&format!("{second} of node-1 is tainted and no longer signs"))

@@ -40,7 +40,8 @@ pub(crate) fn import_request(
     algorithm: kms::Algorithm,
     material: Option<kms::WrappedKey>,
 ) -> kms::ImportKeyRequest {
-    let (parent, key_id) = (PARENT.into(), id.into());
+    let parent = PARENT.into();
+    let key_id = id.into();
     let key =
         kms::CreateKeyRequest { parent, key_id, algorithm: algorithm.into(), exportable: true, ..Default::default() };
     kms::ImportKeyRequest { key: Some(key), material, ..Default::default() }
@@ -84,7 +85,8 @@ async fn assert_imported_versions(client: &Client, key: &str, secrets: &[u32]) {
     assert_eq!(actual_versions, (1..).take(secrets.len()).collect::<Vec<u32>>(), "versions of {key}");
     for (version, source_version) in actual_versions.into_iter().zip(secrets) {
         let mac = crypto::mac::hmac_sha256(&material_for_version(*source_version), &[b"m"]).to_vec();
-        let (name, message) = (name.clone(), b"m".to_vec());
+        let name = name.clone();
+        let message = b"m".to_vec();
         let verify = kms::VerifyMacRequest { name, version, message, mac, ..Default::default() };
         client.crypto().verify_mac(verify).await.expect("version should contain the imported material");
     }

@@ -22,8 +22,8 @@ async fn removed_node_stops_serving_and_cannot_rejoin() {
     let leader = cluster.leader(&client).await;
     let victim = (leader + 1) % 3;
     let node_id = victim as u64 + 1;
-    let (node_client, remaining_nodes) =
-        (cluster.short_timeout_client(victim).await, cluster.client_excluding(victim).await);
+    let node_client = cluster.short_timeout_client(victim).await;
+    let remaining_nodes = cluster.client_excluding(victim).await;
     cluster.node_client(victim).await.keys().list(list_request()).await.expect("serves");
 
     let output = remove(&cluster, victim, &[]);
@@ -96,7 +96,8 @@ async fn offline_node_learns_of_its_removal() {
     let mut cluster = Cluster::start(ClusterSpec { short_lease: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
     let leader = cluster.leader(&client).await;
-    let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let victim = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     cluster.nodes[victim].kill();
     let remaining_nodes = cluster.client_excluding(victim).await;
     let request = |node: usize, force| {
@@ -177,7 +178,8 @@ async fn replace_works_for_dead_node_and_leader() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
     let client = cluster.client().await;
     let leader = cluster.leader(&client).await;
-    let (dead, old) = ((leader + 1) % 3, leader);
+    let dead = (leader + 1) % 3;
+    let old = leader;
     let node_client = cluster.short_timeout_client(old).await;
     cluster.node_client(dead).await.keys().list(list_request()).await.expect("serves");
     wait_for_record(&node_client, dead as u64 + 1, "KeyService.ListKeys").await;

@@ -82,7 +82,8 @@ async fn seal_and_wait_for_zeroize(client: &Client, pid: u32, scanner: &SecretSc
     client.seal().seal(wire::SealRequest::default()).await.expect("seals");
     let sealed_at = Instant::now();
     for scan in 1.. {
-        let (elapsed, mappings) = (sealed_at.elapsed(), process_memory::read_mappings(pid).expect("reads"));
+        let elapsed = sealed_at.elapsed();
+        let mappings = process_memory::read_mappings(pid).expect("reads");
         let leaks = scan_mappings(scanner, mappings.iter());
         if leaks.is_empty() {
             return;
@@ -121,7 +122,8 @@ async fn import_and_export_keys(client: &Client) -> Vec<(&'static str, Vec<u8>)>
     let pair = KeyType::P256.generate().expect("should generate a key pair");
     let mut secrets = vec![("an imported private key", pair.private.expose()[36..68].to_vec())];
     for round in 0..4 {
-        let (import_ephemeral_key, secret) = (crypto::entropy::secret::<32>(), crypto::entropy::array::<32>());
+        let import_ephemeral_key = crypto::entropy::secret::<32>();
+        let secret = crypto::entropy::array::<32>();
         let (id, algorithm, key) = match round {
             0 => ("brought-pair".to_owned(), kms::Algorithm::EcdsaP256Sha256, pair.private.expose()),
             _ => (format!("brought-{round}"), kms::Algorithm::Aes256Gcm, &secret[..]),

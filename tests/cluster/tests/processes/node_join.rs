@@ -91,7 +91,8 @@ fn list_tokens(cluster: &Cluster) -> Vec<serde_json::Value> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_are_invalidated_when_creator_loses_role() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
-    let (client, eve) = (cluster.client().await, cluster.enroll("eve", None).await);
+    let client = cluster.client().await;
+    let eve = cluster.enroll("eve", None).await;
     let mut node = Node::new(cluster.scratch_dir(), 2, ClusterSpec::with_nodes(1));
 
     cluster.grant(&eve, "admin", "cluster").await;

@@ -15,13 +15,15 @@ use crate::support::{Cluster, ClusterSpec, command, create_key, files_under, run
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn accepted_gap_resumes_copying_archiving_and_exports() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
-    let (archive, config) = (cluster.scratch_dir().join("archive"), cluster.scratch_dir().join("audit.toml"));
+    let archive = cluster.scratch_dir().join("archive");
+    let config = cluster.scratch_dir().join("audit.toml");
     std::fs::create_dir(&archive).expect("creates");
     // A small budget makes segments small.
     let settings =
         format!("audit.max_size = '4MiB'\naudit.archive = {{ url = '{}', interval = '1s' }}", archive.display());
     std::fs::write(&config, settings).expect("writes");
-    let (client, flags) = (cluster.client().await, ["--config", path_str(&config)]);
+    let client = cluster.client().await;
+    let flags = ["--config", path_str(&config)];
     let key = create_key(&client, "orders").await;
     for node in 0..3 {
         cluster.nodes[node].stop();
@@ -32,7 +34,8 @@ async fn accepted_gap_resumes_copying_archiving_and_exports() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("has no new gap"), "{refused:?}");
 
     // Delete a file in the middle of node-3's log, and the copies that the other nodes have made.
-    let (third, own) = (cluster.node_client(2).await, cluster.nodes[2].dir().join("audit/node-3"));
+    let third = cluster.node_client(2).await;
+    let own = cluster.nodes[2].dir().join("audit/node-3");
     wait_until("three closed segments", async || {
         encrypt(&third, &key, 50).await;
         closed_segments(&own).len() >= 3
@@ -72,7 +75,8 @@ async fn accepted_gap_resumes_copying_archiving_and_exports() {
     })
     .await;
 
-    let (export, public_key) = (cluster.scratch_dir().join("export"), run_ok(&cluster, &["audit", "public-key"]));
+    let export = cluster.scratch_dir().join("export");
+    let public_key = run_ok(&cluster, &["audit", "public-key"]);
     run_ok(&cluster, &["audit", "export", "--out", path_str(&export)]);
     cluster.nodes.iter_mut().for_each(|node| node.stop());
     let verifies = |dir: &Path| {
@@ -89,9 +93,11 @@ async fn accepted_gap_resumes_copying_archiving_and_exports() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolled_back_node_stops_and_harms_no_other() {
     let mut cluster = Cluster::start(ClusterSpec { short_lease: true, ..ClusterSpec::with_nodes(3) }).await;
-    let (client, third) = (cluster.client().await, cluster.node_client(2).await);
+    let client = cluster.client().await;
+    let third = cluster.node_client(2).await;
     let key = create_key(&client, "orders").await;
-    let (dir, snapshot) = (cluster.nodes[2].dir().to_owned(), cluster.scratch_dir().join("snapshot"));
+    let dir = cluster.nodes[2].dir().to_owned();
+    let snapshot = cluster.scratch_dir().join("snapshot");
     cluster.nodes[2].stop();
     assert!(Command::new("cp").arg("-a").args([&dir, &snapshot]).status().expect("runs").success());
     cluster.nodes[2].start(&[]);
@@ -160,7 +166,8 @@ async fn encrypt(client: &chancery_client::Client, key: &str, count: usize) {
     // Concurrent calls share the syncs of the audit log.
     let mut calls = tokio::task::JoinSet::new();
     for _ in 0..count {
-        let (client, request) = (client.clone(), request.clone());
+        let client = client.clone();
+        let request = request.clone();
         calls.spawn(async move { client.crypto().encrypt(request).await.expect("encrypts") });
     }
     calls.join_all().await;

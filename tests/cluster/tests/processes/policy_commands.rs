@@ -40,7 +40,8 @@ async fn diff_predicts_a_denial_that_explain_and_advise_account_for() {
     let client = cluster.client().await;
     create_key(&client, "cards").await;
     create_key(&client, "orders").await;
-    let (app, owner) = (cluster.enroll("app", None).await, cluster.enroll("owner", None).await);
+    let app = cluster.enroll("app", None).await;
+    let owner = cluster.enroll("owner", None).await;
     cluster.grant(&app, "key-user", "namespaces/default").await;
     cluster.grant(&app, "key-signer", "cluster").await;
     cluster.grant(&owner, "policy-admin", "namespaces/default").await;

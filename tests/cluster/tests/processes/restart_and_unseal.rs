@@ -59,7 +59,8 @@ async fn sealed_node_is_unavailable_until_unsealed() {
     let key = create_key(&client, "orders").await;
     let encrypted = encrypt(&client, &key).await;
     let victim = (cluster.leader(&client).await + 1) % 3;
-    let (node_client, other_nodes) = (cluster.node_client(victim).await, cluster.client_excluding(victim).await);
+    let node_client = cluster.node_client(victim).await;
+    let other_nodes = cluster.client_excluding(victim).await;
 
     let address = cluster.nodes[victim].api_address().to_string();
     let output = cluster.cli(&cluster.root, &["seal", "seal", "--addr", &address]);
@@ -83,7 +84,8 @@ async fn sealed_node_is_unavailable_until_unsealed() {
     // The search returns the records that the other nodes have, and names the sealed node.
     let result = cluster.cli(&cluster.root, &["audit", "search", "--resource", &key, "-o", "json"]);
     assert_eq!(result.status.code(), Some(0));
-    let (records, stderr) = (String::from_utf8_lossy(&result.stdout), String::from_utf8_lossy(&result.stderr));
+    let records = String::from_utf8_lossy(&result.stdout);
+    let stderr = String::from_utf8_lossy(&result.stderr);
     assert!(records.matches("\"action\"").count() >= 2, "expected records for creation and rotation: {records}");
     assert!(stderr.contains(&format!("node-{} did not respond", victim + 1)), "{stderr}");
 

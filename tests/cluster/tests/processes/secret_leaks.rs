@@ -211,7 +211,8 @@ async fn import_and_export_keys(cluster: &Cluster, scanner: &mut SecretScanner) 
         client.keys().import(invalid_request).await.expect_err("import with the wrong algorithm should fail");
         let name = client.keys().import(import).await.expect("imports").name;
         for node in 0..cluster.nodes.len() {
-            let (name, recipient) = (name.clone(), recipient.public.clone());
+            let name = name.clone();
+            let recipient = recipient.public.clone();
             let export = kms::ExportKeyVersionRequest {
                 name,
                 version: 1,

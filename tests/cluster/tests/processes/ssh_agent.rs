@@ -50,7 +50,9 @@ impl Agent {
         let file = self.dir.join("alice.pub");
         let enroll = ["auth", "operator", "enroll", "alice", "--role", "admin", "--cluster-wide", "--public-key-file"];
         run_ok(cluster, &[&enroll[..], &[path_str(&file)]].concat());
-        let (id, key, address) = (cluster.id, cluster.key_hash, cluster.nodes[0].api_address());
+        let id = cluster.id;
+        let key = cluster.key_hash;
+        let address = cluster.nodes[0].api_address();
         self.run_ok(
             command(),
             &format!("auth operator key join alice --cluster {id} --cluster-key {key} --addr {address}"),

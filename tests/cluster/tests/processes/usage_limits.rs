@@ -40,7 +40,8 @@ async fn encrypt_until_exhausted(client: Client, name: String, progress: Arc<Pro
         while progress.is_kill_overdue_by(USES_PER_KILL / 2) {
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        let (name, plaintext) = (name.clone(), b"x".to_vec());
+        let name = name.clone();
+        let plaintext = b"x".to_vec();
         match client.crypto().encrypt(kms::EncryptRequest { name, plaintext, ..Default::default() }).await {
             Ok(_) => drop(progress.used.fetch_add(1, Ordering::Relaxed)),
             Err(error) if error.reason() == Some(Reason::UsageExhausted) => return,
@@ -89,7 +90,8 @@ async fn usage_limit_holds_despite_node_crashes() {
     for caller in callers {
         caller.await.expect("should finish");
     }
-    let (used, kills) = (progress.used.load(Ordering::Relaxed), progress.kills.load(Ordering::Relaxed));
+    let used = progress.used.load(Ordering::Relaxed);
+    let kills = progress.kills.load(Ordering::Relaxed);
     let describe = kms::GetKeyRequest { name: name.clone() };
     wait_until("the cluster to respond", async || client.keys().get(describe.clone()).await.is_ok()).await;
     let leased = client.keys().get(describe).await.expect("describes").usage.expect("counted").uses;

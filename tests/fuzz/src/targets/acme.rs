@@ -37,7 +37,8 @@ fn request(input: &[u8]) {
 }
 
 fn jws(header: &[u8], payload: &[u8]) -> String {
-    let (protected, payload) = (URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(payload));
+    let protected = URL_SAFE_NO_PAD.encode(header);
+    let payload = URL_SAFE_NO_PAD.encode(payload);
     format!(r#"{{"protected":"{protected}","payload":"{payload}","signature":"{}"}}"#, "A".repeat(86))
 }
 
@@ -46,7 +47,8 @@ fn seeds() -> Vec<Vec<u8>> {
     let header = |signer: &str, path: &str| {
         format!(r#"{{"alg":"EdDSA",{signer},"nonce":"AZduLywAcACAAAAAAAAAAA","url":"{DIRECTORY}/{path}"}}"#)
     };
-    let (jwk, kid) = (format!(r#""jwk":{JWK}"#), format!(r#""kid":"{DIRECTORY}/account/{id}""#));
+    let jwk = format!(r#""jwk":{JWK}"#);
+    let kid = format!(r#""kid":"{DIRECTORY}/account/{id}""#);
     let binding = format!(r#"{{"alg":"HS256","kid":"{id}","url":"{DIRECTORY}/new-account"}}"#);
     let binding = jws(binding.as_bytes(), JWK.as_bytes());
     let account = format!(r#"{{"contact":["mailto:a@example.org"],"externalAccountBinding":{binding}}}"#);

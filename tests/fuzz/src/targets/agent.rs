@@ -126,7 +126,8 @@ fn cluster(input: &[u8]) {
 
 fn mesh(input: &[u8]) {
     let decode = |changes: Vec<u8>| {
-        let (stream_age, trust_domain) = (Some(Default::default()), "td".to_owned());
+        let stream_age = Some(Default::default());
+        let trust_domain = "td".to_owned();
         let message =
             ::proto::access::v1::WatchMeshResponse { stream_age, trust_domain, changes, ..Default::default() };
         ::agent::fuzzing::decode_mesh_update(message)

@@ -46,15 +46,17 @@ pub(super) const MACHINE: Target = Target::new("ca-attest-machine", machine, || 
     let signature = test_signer().sign(&proof_bytes(APPLICANT.cluster, APPLICANT.spki));
     let valid = Evidence::Machine { chain: std::slice::from_ref(&ca_fixture().svid), signature: &signature };
     x509_attestor().attest(&valid, &APPLICANT, NOW).expect("seed should pass attestation");
-    let (proof, leaf, root) =
-        (signature.as_slice(), ca_fixture().svid.as_slice(), ca_fixture().authority.certificate.as_slice());
+    let proof = signature.as_slice();
+    let leaf = ca_fixture().svid.as_slice();
+    let root = ca_fixture().authority.certificate.as_slice();
     vec![join_chunks(&[proof, leaf]), join_chunks(&[proof, leaf, root]), join_chunks(&[proof, root])]
 })
 .tokens(DER_TOKENS);
 
 /// An AWS instance identity document followed by its PKCS#7 signature.
 pub(super) const AWS: Target = Target::new("ca-attest-aws", aws, || {
-    let (document, signature) = (AWS_DOCUMENT.as_bytes(), &aws_block("CMS"));
+    let document = AWS_DOCUMENT.as_bytes();
+    let signature = &aws_block("CMS");
     let valid = Evidence::AwsInstance { document, signature };
     aws_attestor().attest(&valid, &APPLICANT, NOW).expect("seed should pass attestation");
     vec![join_chunks(&[document, signature])]
@@ -141,7 +143,8 @@ fn token(input: &[u8]) {
     let Some(text) = text(input) else { return };
     let reviewer = ::ca::attest::KubernetesTokens { audience: AUDIENCE.to_owned() };
     assert!(reviewer.check_review(&issuer_fixture().token, input).is_err(), "the subject is not a service account");
-    let (attestor, evidence) = (jwt_attestor(&issuer_fixture().keys), Evidence::Token(text));
+    let attestor = jwt_attestor(&issuer_fixture().keys);
+    let evidence = Evidence::Token(text);
     let Ok(attested) = attestor.attest(&evidence, &APPLICANT, NOW) else { return };
     let [presented, signed] = [text, issuer_fixture().token.as_str()].map(|token| token.rsplit_once('.').unwrap().0);
     assert_eq!(presented, signed, "accepted a forged JWT");
@@ -170,10 +173,12 @@ fn claims(input: &[u8]) {
 }
 
 fn user_claims(input: &[u8]) {
-    let (token, name) = (sign(input), ::types::IdentityProviderName::parse("k8s").unwrap());
+    let token = sign(input);
+    let name = ::types::IdentityProviderName::parse("k8s").unwrap();
     let mut provider = access::provider::ProviderConfig::new(ISSUER, &issuer_fixture().keys);
     provider.required_claims = vec!["sub=agent".to_owned()];
-    (provider.ignores_username_case, provider.requires_verified_email) = (Some(false), Some(true));
+    provider.ignores_username_case = Some(false);
+    provider.requires_verified_email = Some(true);
     assert!(provider.verify_event(&token, AUDIENCE).is_err(), "accepted a user's JWT as a security event");
     let Ok(verified) = provider.verify_user(&name, &token, &[AUDIENCE], NOW) else { return };
     let json: Value = serde_json::from_slice(input).unwrap();
@@ -197,7 +202,8 @@ fn machine(input: &[u8]) {
         chain.push(certificate.to_vec());
         rest = remaining;
     }
-    let (attestor, evidence) = (x509_attestor(), Evidence::Machine { chain: &chain, signature });
+    let attestor = x509_attestor();
+    let evidence = Evidence::Machine { chain: &chain, signature };
     let Ok(attested) = attestor.attest(&evidence, &APPLICANT, NOW) else { return };
     assert_eq!(attested.agent.as_str(), "host-api", "accepted a forged machine certificate");
     for (applicant, now) in [
@@ -248,7 +254,8 @@ fn discovery(input: &[u8]) {
 
 fn keys(input: &[u8]) {
     let Some(text) = text(input) else { return };
-    let (count, attestor) = (TokenIssuer::count_usable_keys(text).unwrap_or(0), jwt_attestor(text));
+    let count = TokenIssuer::count_usable_keys(text).unwrap_or(0);
+    let attestor = jwt_attestor(text);
     assert_eq!(attestor.check().is_ok(), count > 0);
     let is_accepted = attestor.attest(&Evidence::Token(&issuer_fixture().token), &APPLICANT, NOW).is_ok();
     let Ok(json) = serde_json::from_str::<Value>(text) else { return };

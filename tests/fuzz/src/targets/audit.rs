@@ -186,7 +186,8 @@ fn proof(input: &[u8]) {
             "inclusion proof was wrongly accepted or rejected"
         );
     }
-    let (old, mut new) = (leaf_number % 65, head(size));
+    let old = leaf_number % 65;
+    let mut new = head(size);
     let expected = consistency_proof(&leaves(size)[..], u64::from(old), u64::from(size));
     let is_accepted = verify_consistency(&head(old), &new, &path);
     assert_eq!(

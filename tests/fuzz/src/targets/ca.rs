@@ -40,7 +40,8 @@ pub(super) const BUNDLE: Target = Target::new("ca-bundle", bundle, || {
 /// The bundle of another issuer in our trust domain, which also has our authorities.
 pub(super) const EXTERNAL_BUNDLE: Target = Target::new("ca-external-bundle", external_bundle, || {
     let key = IssuerKey::from_pkcs8(IssuerKeyType::EcdsaP256, test_signer().to_pkcs8().expose()).unwrap();
-    let (subject, serial) = (Subject::parse("CN=Other").unwrap(), Serial::from_random([3; 32]));
+    let subject = Subject::parse("CN=Other").unwrap();
+    let serial = Serial::from_random([3; 32]);
     let roots = key.self_signed(&subject, 0, serial, Millis::from_days(365), NOW).unwrap().certificates().to_vec();
     let jwt_keys = vec![JwtKey::from_spki("other", key.spki_der()).unwrap()];
     let own = Bundle { roots: ca_fixture().bundle.roots.clone(), ..jwt_bundle() };
@@ -108,7 +109,8 @@ pub(super) fn ca_fixture() -> &'static CaFixture {
     FIXTURE.get_or_init(|| {
         let domain = TrustDomain::parse("example.org").unwrap();
         let namespace = NamespaceName::parse("pay").unwrap();
-        let (key, serial) = (test_signer(), |byte| Serial::from_random([byte; 32]));
+        let key = test_signer();
+        let serial = |byte| Serial::from_random([byte; 32]);
         let certificate = generate_authority(NodeId(1), &domain, &key, serial(1), NOW).unwrap().into_der();
         let mut authority = Authority::generated(NodeId(1), certificate, jwt_point(), &domain, NOW).unwrap();
         authority.advance(Step::Publish, NOW, 1).unwrap();
@@ -226,7 +228,8 @@ fn registration(input: &[u8]) {
         assert_eq!(Pattern::parse(&pattern.to_string()).as_ref(), Ok(&pattern));
     }
     let domain = TrustDomain::parse("example.org").unwrap();
-    let (namespace, list) = (NamespaceName::parse("pay").unwrap(), [text.to_owned()]);
+    let namespace = NamespaceName::parse("pay").unwrap();
+    let list = [text.to_owned()];
     let grant = NamespaceGrant { trust_domain: &domain, namespace: &namespace, path_prefixes: &[], dns_suffixes: &[] };
     for (selector, values) in [("unix:uid:1", vec![]), ("unix:path:/{a}", vec![("a".to_owned(), "x.y".to_owned())])] {
         let spec = EntrySpec::parse(&domain, text, Parent::AnyAgent, &[selector.to_owned()], &[]);

@@ -123,7 +123,8 @@ fn shares(input: &[u8]) {
     };
     let in_order: Vec<Share> = rest.chunks_exact(33).map(parse_share).collect();
     let reversed: Vec<Share> = rest.chunks_exact(33).rev().map(parse_share).collect();
-    let (first, second) = (shamir::combine(*threshold, &in_order), shamir::combine(*threshold, &reversed));
+    let first = shamir::combine(*threshold, &in_order);
+    let second = shamir::combine(*threshold, &reversed);
     assert_eq!(first.is_ok(), second.is_ok(), "result depends on the order of shares");
     if let (Ok(first), Ok(second)) = (first, second) {
         assert_eq!(first.expose(), second.expose(), "result depends on the order of shares");

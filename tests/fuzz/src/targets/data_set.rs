@@ -21,7 +21,8 @@ const REPLACEMENT: &str = "\",\n";
 
 fn data_set(input: &[u8]) {
     for is_csv in [true, false] {
-        let (mut replaced, mut found) = (0_usize, 0_usize);
+        let mut replaced = 0_usize;
+        let mut found = 0_usize;
         let output = cli_commands::fuzzing::data_set(input, is_csv, |_| {
             replaced += 1;
             REPLACEMENT.to_owned()

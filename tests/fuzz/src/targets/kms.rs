@@ -306,8 +306,10 @@ fn pairs() -> &'static [SignatureFixture] {
 
 fn signature(input: &[u8]) {
     let Some((variant, rest)) = input.split_first() else { return };
-    let ((public, rest), pairs) = (split_chunk(rest), pairs());
-    let (signature, digest) = (split_chunk(rest).0, split_chunk(rest).1);
+    let (public, rest) = split_chunk(rest);
+    let pairs = pairs();
+    let signature = split_chunk(rest).0;
+    let digest = split_chunk(rest).1;
     let pair = &pairs[usize::from(*variant) % pairs.len()];
     if ::kms::verify(pair.algorithm, public, MessageOrDigest::Message(MESSAGE), signature).is_ok() {
         // Under any key, a signature must not verify for two different messages.

@@ -32,7 +32,8 @@ pub(super) const REQUEST: Target = Target::new("ca-pki-request", request, || {
 /// The CRL of an imported CA.
 pub(super) const CRL: Target = Target::new("ca-pki-crl", crl, || {
     let key = IssuerKey::from_pkcs8(IssuerKeyType::EcdsaP256, &fixture("../openssl/p256-pkcs8.der")).unwrap();
-    let (serial, reason) = (::ca::Serial::from_random([1; 32]), RevocationReason::KeyCompromise);
+    let serial = ::ca::Serial::from_random([1; 32]);
+    let reason = RevocationReason::KeyCompromise;
     let revoked = vec![RevokedCertificate { serial, revoked_at: NOW, reason }];
     let contents = CrlContents { number: 1, this_update: NOW, next_update: NOW, revoked };
     let der = sign_crl(&key, &ISSUER_CHAIN, &contents).unwrap();

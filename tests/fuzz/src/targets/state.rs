@@ -159,8 +159,10 @@ fn commands() -> Vec<Command> {
         role: Role::KeyAdmin,
         scope: Scope::Namespace(namespace()),
     };
-    let (token, secret_hash, spki, expires) =
-        (TokenId([9; 16]), [7; 32], SpkiHash([6; 32]), INIT_TIME.after(Millis::from_hours(1)));
+    let token = TokenId([9; 16]);
+    let secret_hash = [7; 32];
+    let spki = SpkiHash([6; 32]);
+    let expires = INIT_TIME.after(Millis::from_hours(1));
     let mut all = key_commands();
     all.extend([
         Command::Entry(EntryCommand::Create {
@@ -315,7 +317,8 @@ fn kmip_commands() -> Vec<Command> {
 
 /// Returns commands for aliases, pre-active versions and scheduled destruction.
 fn lifecycle_commands() -> Vec<Command> {
-    let (key, alias) = (|| KeyName::parse("orders").unwrap(), || AliasName::parse("current").unwrap());
+    let key = || KeyName::parse("orders").unwrap();
+    let alias = || AliasName::parse("current").unwrap();
     let pay = || NamespaceName::parse("pay").unwrap();
     let material = WrappedMaterial::symmetric([&[1, 0, 0, 0, 1][..], &[2; 81]].concat());
     vec![
@@ -344,7 +347,8 @@ fn lifecycle_commands() -> Vec<Command> {
 }
 
 fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
-    let (node, root) = (NodeId(2), OperatorName::parse("root").unwrap());
+    let node = NodeId(2);
+    let root = OperatorName::parse("root").unwrap();
     let key = KeyName::parse("orders").unwrap();
     vec![
         Command::Agent(AgentCommand::AckBundle {
@@ -450,7 +454,9 @@ fn apply(state: &mut State, index: u64, mut proposal: Proposal) {
 }
 
 fn proposals(input: &[u8]) {
-    let (mut state, mut rest, mut index) = (initialized_state(), input, 1);
+    let mut state = initialized_state();
+    let mut rest = input;
+    let mut index = 1;
     while let Some((length, after)) = rest.split_first_chunk()
         && let Some((bytes, remaining)) = after.split_at_checked(usize::from(u16::from_be_bytes(*length)))
         && let Ok(proposal) = ::state::codec::decode_proposal(bytes)

@@ -35,7 +35,8 @@ fn every_corpus_directory_has_a_target() {
 fn with_mutations(seed: Vec<u8>) -> Vec<Vec<u8>> {
     let mut inputs = vec![seed.clone()];
     for (at, byte) in seed.iter().enumerate().step_by(seed.len() / POSITIONS_MAX + 1) {
-        let (before, after) = (seed.split_at(at).0, seed.split_at(at + 1).1);
+        let before = seed.split_at(at).0;
+        let after = seed.split_at(at + 1).1;
         inputs.extend([before.to_vec(), [before, &[byte ^ 1], after].concat(), [before, &[0xff], after].concat()]);
     }
     inputs

@@ -27,9 +27,12 @@ fn rotate(cluster: &Cluster) {
 #[tokio::test]
 #[ignore = "needs envoy"]
 async fn envoy_enforces_mtls_and_keeps_connections_on_renewal() {
-    let (dir, cluster) = (tempfile::tempdir().expect("failed to create temp dir"), cluster_with_entries());
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let cluster = cluster_with_entries();
     let agent = RunningAgent::start(cluster.clone()).await;
-    let (inbound, outbound, backend_port) = (free_port(), free_port(), start_backend().await);
+    let inbound = free_port();
+    let outbound = free_port();
+    let backend_port = start_backend().await;
     let port_value = |port: u16| format!("port_value: {port}");
     let replacements = [
         ("0.0.0.0", "127.0.0.1".to_owned()),
@@ -47,7 +50,8 @@ async fn envoy_enforces_mtls_and_keeps_connections_on_renewal() {
     envoy.args(["--disable-hot-restart", "--concurrency", "1", "--log-level", "warning", "-c"]).arg(config);
     let _envoy = Proxy::start(&mut envoy, dir.path());
 
-    let (caller, peer) = (cluster.id("caller"), cluster.id("peer"));
+    let caller = cluster.id("caller");
+    let peer = cluster.id("peer");
     let socket = agent.socket();
     let connect = async || Connection::open(&svid(&socket, &caller).await, &peer, inbound).await;
     let mut first = eventually("Envoy to accept the caller", connect).await;
@@ -87,16 +91,20 @@ fn delivery(dir: &Path, signal: &str) -> FileDelivery {
 /// Checks that a file-based proxy serves requests, rejects a client without a certificate, and reloads a renewed
 /// certificate automatically.
 async fn check_file_based_proxy(signal: &str, start: impl AsyncFnOnce(&Path, u16, u16) -> Proxy) {
-    let (dir, cluster) = (tempfile::tempdir().expect("failed to create temp dir"), cluster_with_entries());
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let cluster = cluster_with_entries();
     let files = delivery(dir.path(), signal);
     let agent =
         RunningAgent::start_with(cluster.clone(), |config| ServeConfig { deliveries: vec![files], ..config }).await;
     let written = || std::future::ready(dir.path().join("files/bundles.json").exists().then_some(()));
     eventually("the SVID files to be written", written).await;
-    let (port, backend_port) = (free_port(), start_backend().await);
+    let port = free_port();
+    let backend_port = start_backend().await;
     let _proxy = start(dir.path(), port, backend_port).await;
 
-    let (socket, caller, peer) = (agent.socket(), cluster.id("caller"), cluster.id("peer"));
+    let socket = agent.socket();
+    let caller = cluster.id("caller");
+    let peer = cluster.id("peer");
     let connect = async || Connection::open(&svid(&socket, &caller).await, &peer, port).await;
     let first = eventually("the proxy to serve a request", connect).await;
     let mut plain = TcpStream::connect(("127.0.0.1", port)).await.expect("connects");
@@ -116,7 +124,8 @@ async fn nginx_reloads_renewed_files_on_signal() {
     let mut nginx = debian::program("nginx");
     check_file_based_proxy("HUP", async |dir, port, backend_port| {
         let files = dir.join("files").display().to_string();
-        let (listen, pass) = (format!("listen 127.0.0.1:{port} ssl"), format!("127.0.0.1:{backend_port}"));
+        let listen = format!("listen 127.0.0.1:{port} ssl");
+        let pass = format!("127.0.0.1:{backend_port}");
         let replacements =
             [("listen 8443 ssl", &*listen), ("127.0.0.1:8080", &*pass), ("/run/chancery/nginx", &*files)];
         let server = render_config("nginx/mtls.conf", dir, &replacements);
@@ -139,7 +148,8 @@ async fn haproxy_reloads_renewed_files_on_signal() {
     let mut haproxy = debian::program("haproxy");
     check_file_based_proxy("USR2", async |dir, port, backend_port| {
         let files = dir.join("files").display().to_string();
-        let (bind, server) = (format!("bind 127.0.0.1:{port} ssl"), format!("127.0.0.1:{backend_port}"));
+        let bind = format!("bind 127.0.0.1:{port} ssl");
+        let server = format!("127.0.0.1:{backend_port}");
         let replacements =
             [("bind :8443 ssl", &*bind), ("127.0.0.1:8080", &*server), ("/run/chancery/haproxy", &*files)];
         let config = render_config("haproxy/haproxy.cfg", dir, &replacements);

@@ -70,7 +70,8 @@ fn text(rng: &mut Rng, choices: &[&str]) -> String {
 }
 
 fn policy_command(rng: &mut Rng, view: &State) -> PolicyCommand {
-    let (namespace, name) = (rng.chance(60).then(|| namespace(rng)), policy(rng));
+    let namespace = rng.chance(60).then(|| namespace(rng));
+    let name = policy(rng);
     let exists = view.policy_set(namespace.as_ref()).is_some_and(|set| set.documents.contains_key(&name));
     if exists && rng.chance(40) {
         return PolicyCommand::Apply { namespace, set: [].into(), delete: [name].into() };
@@ -89,7 +90,8 @@ fn member(rng: &mut Rng) -> Member {
 }
 
 fn group_command(rng: &mut Rng, view: &State) -> GroupCommand {
-    let (name, members) = (group(rng), BTreeSet::from([member(rng), member(rng)]));
+    let name = group(rng);
+    let members = BTreeSet::from([member(rng), member(rng)]);
     let Some(row) = view.group(&name) else {
         return GroupCommand::Create { name, members, description: text(rng, &["", "on call"]) };
     };
@@ -170,7 +172,9 @@ fn scim_id(rng: &mut Rng) -> String {
 }
 
 fn scim_user_command(rng: &mut Rng) -> ScimCommand {
-    let (provider, id, user_name) = (provider(rng), scim_id(rng), Some(text(rng, &USER_NAMES)));
+    let provider = provider(rng);
+    let id = scim_id(rng);
+    let user_name = Some(text(rng, &USER_NAMES));
     let change = ScimUserChange { user_name, ..ScimUserChange::default() };
     match rng.below(8) {
         0..=2 => ScimCommand::CreateUser { provider, id, change },
@@ -184,7 +188,9 @@ fn scim_user_command(rng: &mut Rng) -> ScimCommand {
 }
 
 fn scim_group_command(rng: &mut Rng) -> ScimCommand {
-    let (provider, id, display_name) = (provider(rng), scim_id(rng), Some(text(rng, &EXTERNAL_GROUPS)));
+    let provider = provider(rng);
+    let id = scim_id(rng);
+    let display_name = Some(text(rng, &EXTERNAL_GROUPS));
     let change = ScimGroupChange { display_name, add: [scim_id(rng)].into(), ..ScimGroupChange::default() };
     match rng.below(8) {
         0..=2 => ScimCommand::CreateGroup { provider, id, change },
@@ -206,7 +212,9 @@ fn signal_command(rng: &mut Rng, clock: Time) -> SignalCommand {
         3 => SignalChange::DeviceCompliant(rng.chance(50)),
         _ => SignalChange::RevokeSessions,
     };
-    let (id, kind, subjects) = (rng.below(20).to_string(), "test".to_owned(), [any_user(rng)].into());
+    let id = rng.below(20).to_string();
+    let kind = "test".to_owned();
+    let subjects = [any_user(rng)].into();
     let time = clock.before(Millis::from_secs(rng.below(600)));
     SignalCommand::Receive {
         provider: provider(rng),

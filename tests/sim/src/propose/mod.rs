@@ -344,7 +344,8 @@ fn report(world: &mut World, view: &State) -> Command {
     }
     let rng = &mut world.rng;
     let port = 7_443 + rng.below(2);
-    let (api_address, supports) = (format!("127.0.0.1:{port}"), state::VERSION_NEWEST + u32::from(rng.chance(97)));
+    let api_address = format!("127.0.0.1:{port}");
+    let supports = state::VERSION_NEWEST + u32::from(rng.chance(97));
     Command::Node(NodeCommand::Report(NodeReport {
         node,
         clock,
@@ -403,7 +404,8 @@ fn key_command(world: &mut World, view: &State) -> Command {
     {
         return next;
     }
-    let (namespace, name) = (namespace(rng), key(rng));
+    let namespace = namespace(rng);
+    let name = key(rng);
     let asymmetric = rng.chance(30);
     let needs_public_key = view.key(&namespace, &name).map_or(asymmetric, |key| key.algorithm.key_type().is_some());
     // Occasionally add or omit the public key incorrectly, which must be refused.
@@ -447,7 +449,9 @@ fn settings(rng: &mut Rng, view: &State, namespace: &NamespaceName, rotation_per
 }
 
 fn alias_command(rng: &mut Rng) -> Command {
-    let (namespace, name, key) = (namespace(rng), alias(rng), key(rng));
+    let namespace = namespace(rng);
+    let name = alias(rng);
+    let key = key(rng);
     match rng.below(10) {
         0..=4 => Command::Alias(AliasCommand::Create { namespace, name, key }),
         5..=7 => Command::Alias(AliasCommand::Update { namespace, name, key }),
@@ -530,7 +534,8 @@ fn next_lifecycle_command(rng: &mut Rng, view: &State) -> Option<Command> {
     }
     let key_count = view.all_keys().count();
     let ((namespace, name), key) = view.all_keys().nth(rng.index(key_count))?;
-    let (namespace, name) = (namespace.clone(), name.clone());
+    let namespace = namespace.clone();
+    let name = name.clone();
     let short_period = |rng: &mut Rng| Millis(rng.below(3) * 5_000);
     let row = view.namespace(&namespace)?;
     if row.settings.min_waiting_period > Millis(10_000) {
@@ -603,7 +608,8 @@ fn membership_command(world: &mut World, view: &State) -> Command {
         11 => Command::PeerUnseal(PeerUnsealCommand::Approve { node }),
         14 => Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node }),
         12..=13 => {
-            let (address, from_known_address) = ("10.0.0.1:9".to_owned(), rng.chance(60));
+            let address = "10.0.0.1:9".to_owned();
+            let from_known_address = rng.chance(60);
             Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(KeyTransfer {
                 node,
                 leader: NodeId(1),
@@ -686,7 +692,8 @@ fn authority_command(world: &mut World, view: &State) -> Command {
             let certificate = rng.pick(AUTHORITIES.get(number..=number).unwrap_or(AUTHORITIES)).to_vec();
             let node = view.nodes_needing_authority(now).first().copied().unwrap_or(NodeId(1 + rng.below(3)));
             let jwt_key = jwt_public_key(number);
-            let (generated, not_after) = (generated_at(number), expires_at(number));
+            let generated = generated_at(number);
+            let not_after = expires_at(number);
             Command::Authority(AuthorityCommand::Publish { node, certificate, jwt_key, generated, not_after })
         }
     }
@@ -726,7 +733,8 @@ fn namespace_command(rng: &mut Rng, view: &State) -> Command {
         };
     }
     if rng.chance(60) {
-        let (id, kek_wrapped) = (KeyId(rng.bytes()), wrapped_under(view.root_epoch(), rng.bytes()));
+        let id = KeyId(rng.bytes());
+        let kek_wrapped = wrapped_under(view.root_epoch(), rng.bytes());
         Command::Namespace(NamespaceCommand::Create { name, id, settings, kek_wrapped })
     } else {
         Command::Namespace(NamespaceCommand::Update { name, settings })

@@ -45,7 +45,8 @@ pub(super) fn entry_command(rng: &mut Rng, view: &State) -> Command {
     if let Some((namespace, name)) = due.filter(|_| rng.chance(50)) {
         return Command::Entry(EntryCommand::Prune { namespace: namespace.clone(), name: name.clone() });
     }
-    let (namespace, name) = (namespace(rng), entry(rng));
+    let namespace = namespace(rng);
+    let name = entry(rng);
     match rng.below(100) {
         0..=17 => return Command::Entry(EntryCommand::Delete { namespace, name }),
         18..=19 => return Command::Entry(EntryCommand::Prune { namespace, name }),
@@ -138,7 +139,8 @@ pub(super) fn join_command(world: &mut World, view: &State) -> Command {
     let rng = &mut world.rng;
     // Use few tokens with one secret each, so that they are presented twice, late, or with the wrong secret.
     let number = u8::try_from(rng.below(12)).unwrap_or(0);
-    let (id, secret_hash) = (TokenId([number; 16]), [if rng.chance(90) { number } else { 99 }; 32]);
+    let id = TokenId([number; 16]);
+    let secret_hash = [if rng.chance(90) { number } else { 99 }; 32];
     let spki = SpkiHash([u8::try_from(0x40 + rng.below(48)).unwrap_or(0); 32]);
     let expires = view.time().after(Millis(1 + rng.below(100_000_000)));
     match rng.below(12) {

@@ -113,7 +113,8 @@ impl Cluster {
         for node in self.nodes.iter_mut().filter(|node| node.is_running) {
             let chance = if node.is_voter { 70 } else { 25 };
             if node.id == self.leader || rng.chance(chance) {
-                let (matching, length) = (node.matching(&self.log), self.log.len().saturating_sub(rng.index(2)));
+                let matching = node.matching(&self.log);
+                let length = self.log.len().saturating_sub(rng.index(2));
                 if length > matching {
                     node.log = self.log.iter().take(length).cloned().collect();
                 }
@@ -146,8 +147,11 @@ impl Cluster {
         let votes = |candidate: &Node| running.iter().filter(|node| node.position() <= candidate.position()).count();
         let candidates: Vec<_> = running.iter().filter(|node| votes(node) >= self.majority()).collect();
         let Some(winner) = candidates.get(rng.index(candidates.len())) else { return };
-        let (leader, log) = (winner.id, winner.log.clone());
-        (self.term, self.leader, self.log) = (self.term + 1, leader, log);
+        let leader = winner.id;
+        let log = winner.log.clone();
+        self.term += 1;
+        self.leader = leader;
+        self.log = log;
         // This changes nothing, like the blank entry with which a Raft leader starts its term.
         self.propose(requests::by_leader(
             ProtectionCommand::Advance { stored: None, protected: Revision::NONE }.into(),

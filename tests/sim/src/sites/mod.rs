@@ -261,7 +261,9 @@ pub(crate) fn join_nodes(rng: &mut Rng, others: impl Iterator<Item = (NodeId, bo
     let mut state = State::new();
     apply(&mut state, propose::init_at(rng, START_TIME))?;
     for (node, is_voter) in others {
-        let (id, secret_hash, expires) = (TokenId(rng.bytes()), rng.bytes(), START_TIME.after(Millis::from_secs(60)));
+        let id = TokenId(rng.bytes());
+        let secret_hash = rng.bytes();
+        let expires = START_TIME.after(Millis::from_secs(60));
         let allowed_namespaces = Vec::new();
         let create = JoinTokenCommand::Create { id, secret_hash, kind: JoinKind::Node, expires, allowed_namespaces };
         let create = requests::by_admin(&state, create.into());

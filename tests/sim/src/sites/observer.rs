@@ -89,7 +89,8 @@ impl Observer {
 
     /// Checks the recovered state, and returns the numbers of outputs and revocations.
     pub(super) fn check(&self, state: &State) -> Result<(usize, usize), String> {
-        let (secrets, revocations) = (secrets(state), revocations(state));
+        let secrets = secrets(state);
+        let revocations = revocations(state);
         for (material, wrapped) in &self.outputs {
             let is_kept = match secrets.get(material) {
                 Some(secret) => secret.is_usable && secret.wrapped == wrapped.as_slice(),

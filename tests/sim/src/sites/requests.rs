@@ -41,11 +41,14 @@ fn key_command(rng: &mut Rng, state: &State, namespace: NamespaceName) -> KeyCom
     let material = WrappedMaterial::symmetric(rng.bytes::<48>().to_vec());
     let enabled: Vec<_> = state.all_keys().filter(|(_, key)| key.enabled).collect();
     let Some(((_, name), key)) = enabled.get(rng.index(enabled.len() + 1)).copied() else {
-        let (name, id) = (valid(KeyName::parse(&format!("key-{}", state.key_count()))), KeyId(rng.bytes()));
-        let (algorithm, settings) = (Algorithm::Aes256Gcm, KeySettings::default());
+        let name = valid(KeyName::parse(&format!("key-{}", state.key_count())));
+        let id = KeyId(rng.bytes());
+        let algorithm = Algorithm::Aes256Gcm;
+        let settings = KeySettings::default();
         return KeyCommand::Create { namespace, name, id, algorithm, settings, material };
     };
-    let (name, expected_last_version) = (name.clone(), key.last_version);
+    let name = name.clone();
+    let expected_last_version = key.last_version;
     match rng.below(10) {
         0..=3 => KeyCommand::SetEnabled { namespace, name, version: None, enabled: false },
         4 => KeyCommand::AddPreActiveVersion { namespace, name, expected_last_version, material },

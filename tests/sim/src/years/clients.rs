@@ -84,11 +84,13 @@ impl Credential {
 
     fn extend(&mut self, cluster: &Cluster, ttl: Millis) {
         self.earliest = self.earliest.max(cluster.now.min(cluster.leader_time()).after(ttl));
-        (self.extended, self.latest) = (cluster.now, cluster.now.after(ttl));
+        self.extended = cluster.now;
+        self.latest = cluster.now.after(ttl);
     }
 
     fn is_accepted(&self, cluster: &Cluster) -> bool {
-        let (state, time) = (&cluster.state, cluster.expiry_time());
+        let state = &cluster.state;
+        let time = cluster.expiry_time();
         match &self.secret {
             Secret::Key(principal) => state.check_credential(principal, time).is_ok(),
             Secret::Token(id) => {
@@ -136,7 +138,8 @@ impl Clients {
 
     /// Uses and renews each credential that is accepted. The admin acts only on a warning.
     pub(super) fn work(&mut self, cluster: &mut Cluster, stats: &mut RunStats) -> CheckResult {
-        let (sequence, agent) = (cluster.state.bundle_sequence(), agent_name());
+        let sequence = cluster.state.bundle_sequence();
+        let agent = agent_name();
         if self.agent.is_accepted(cluster) && cluster.state.agent(&agent).is_some_and(|row| row.acknowledged < sequence)
         {
             let actor = Principal::Agent(agent.clone());
@@ -156,7 +159,8 @@ impl Clients {
             self.logins.truncate(LOGINS_MAX);
         }
         if self.admin.is_accepted(cluster) && is_admin_warned(cluster) {
-            let (name, expires) = (self.admin_name.clone(), cluster.leader_time().after(ENROLLMENT_TTL_MAX));
+            let name = self.admin_name.clone();
+            let expires = cluster.leader_time().after(ENROLLMENT_TTL_MAX);
             cluster.request(&self.admin(), OperatorCommand::Renew { name, expires })?;
             self.admin.extend(cluster, ENROLLMENT_TTL_MAX);
             stats.admin_renewals += 1;
@@ -176,7 +180,8 @@ impl Clients {
             && cluster.state.access_token(&id).is_some()
         {
             cluster.request(&caller, AccessTokenCommand::Revoke { id })?;
-            (login.earliest, login.latest) = (Time::EPOCH, Time::EPOCH);
+            login.earliest = Time::EPOCH;
+            login.latest = Time::EPOCH;
         }
 
         let sequence = cluster.state.sequence_at(Revision(cluster.state.index()));
@@ -206,7 +211,8 @@ impl Clients {
         if !self.admin.is_accepted(cluster) {
             let name = valid(OperatorName::parse(&format!("rescue-{}", cluster.state.index())));
             let old_name = std::mem::replace(&mut self.admin_name, name.clone());
-            let (spki, root_epoch) = (SpkiHash(self.rng.bytes()), cluster.state.root_epoch());
+            let spki = SpkiHash(self.rng.bytes());
+            let root_epoch = cluster.state.root_epoch();
             let recover =
                 OperatorCommand::Recover { name, spki, expires, seal_proof: seal_proof(NodeId(1)), root_epoch };
             cluster.request(&Principal::Seal, recover)?;
@@ -215,7 +221,9 @@ impl Clients {
             stats.admin_recoveries += 1;
         }
         if !self.agent.is_accepted(cluster) {
-            let (id, secret_hash, spki) = (TokenId(self.rng.bytes()), self.rng.bytes(), SpkiHash(self.rng.bytes()));
+            let id = TokenId(self.rng.bytes());
+            let secret_hash = self.rng.bytes();
+            let spki = SpkiHash(self.rng.bytes());
             let create = JoinTokenCommand::Create {
                 id,
                 secret_hash,
@@ -244,7 +252,8 @@ impl Clients {
 
     /// Checks that no key was destroyed early, and that no revocation was undone. This holds whatever the clocks show.
     pub(super) fn check_safety(&mut self, cluster: &Cluster, stats: &mut RunStats) -> CheckResult {
-        let (state, now) = (&cluster.state, cluster.now.after(DEADLINE_ERROR_MAX));
+        let state = &cluster.state;
+        let now = cluster.now.after(DEADLINE_ERROR_MAX);
         let is_destroyed = |(name, _): &mut (KeyName, Time)| {
             state.key(&NamespaceName::default_namespace(), name).is_none_or(|key| key.destroyed.is_some())
         };
@@ -264,8 +273,8 @@ impl Clients {
     /// Allows for a reset from `before`, which cannot tell the downtime of `earlier_faults` from a wrong clock. It may
     /// shorten the credentials from that period, but must leave the admin time to renew its own.
     pub(super) fn allow_shortening(&mut self, cluster: &Cluster, before: Time, earlier_faults: &std::ops::Range<Time>) {
-        let (by, admin_min) =
-            (before.since(cluster.state.time()), self.admin.earliest.min(cluster.now.after(APPROVAL_TTL)));
+        let by = before.since(cluster.state.time());
+        let admin_min = self.admin.earliest.min(cluster.now.after(APPROVAL_TTL));
         let in_use = [&mut self.admin, &mut self.agent, &mut self.fixed_token, &mut self.secret_id];
         for credential in in_use.into_iter().chain(&mut self.logins).filter(|each| each.extended <= earlier_faults.end)
         {
@@ -325,8 +334,9 @@ impl Clients {
         origin: TokenOrigin,
         ttl: Millis,
     ) -> Result<Credential, String> {
-        let (id, secret_hash, expires) =
-            (TokenId(self.rng.bytes()), self.rng.bytes(), cluster.leader_time().after(ttl));
+        let id = TokenId(self.rng.bytes());
+        let secret_hash = self.rng.bytes();
+        let expires = cluster.leader_time().after(ttl);
         let authentication = Authentication::login_role();
         let token = Box::new(TokenGrant { secret_hash, principal: workload(), authentication, origin, expires });
         let max_expires = if token.kind().is_long_lived() { Time::NEVER } else { expires };

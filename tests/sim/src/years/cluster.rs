@@ -245,7 +245,8 @@ impl Cluster {
         let Some((node, clock)) = self.nodes.get(index).and_then(|node| Some((node, node.clock()?))) else {
             return Ok(());
         };
-        let (id, sample) = (node.id, node.sample(self.now));
+        let id = node.id;
+        let sample = node.sample(self.now);
         let follows_wall = self.bug == Some(Bug::WallClocksMoveTime) && node.clock_error != 0;
         let report = NodeReport {
             node: id,
@@ -266,7 +267,8 @@ impl Cluster {
     }
 
     fn leader_duties(&mut self) -> Vec<(NodeId, Command)> {
-        let (state, now) = (&self.state, self.state.time());
+        let state = &self.state;
+        let now = self.state.time();
         let mut due: Vec<Command> = Vec::new();
         for rotation in state.rotations_due(now) {
             due.push(Command::Key(KeyCommand::AddVersion {
@@ -302,7 +304,8 @@ impl Cluster {
 
     /// Returns the authorities that the running nodes publish, and their reports of erasures.
     fn node_duties(&mut self) -> Result<Vec<(NodeId, Command)>, String> {
-        let (state, mut due) = (&self.state, Vec::new());
+        let state = &self.state;
+        let mut due = Vec::new();
         let trust_domain = state.trust_domain().ok_or("the cluster is not initialized")?;
         let needing_authority = state.nodes_needing_authority(state.time());
         for (node, time) in
@@ -312,7 +315,8 @@ impl Cluster {
                 due.push((node, NodeCommand::ReportErasure { node, through }.into()));
             }
             if needing_authority.contains(&node) {
-                let (generated, serial) = (Time(time.as_unix_seconds() * 1_000), Serial::from_random(self.rng.bytes()));
+                let generated = Time(time.as_unix_seconds() * 1_000);
+                let serial = Serial::from_random(self.rng.bytes());
                 let certificate =
                     ca::generate_authority(node, trust_domain, &P256Signer::generate(), serial, generated);
                 let certificate = certificate.map_err(|error| error.to_string())?.into_der();

@@ -140,8 +140,10 @@ impl Scenario {
         let mut cluster = Cluster::new(state, Rng::new(rng.next_u64()), bug);
         cluster.synchronize()?;
         let clients = Clients::new(&mut cluster, Rng::new(rng.next_u64()))?;
-        let (confirms_jumps, stats) = (seed.is_multiple_of(2), RunStats::default());
-        let (earlier_faults, history) = (START_TIME..START_TIME, Vec::new());
+        let confirms_jumps = seed.is_multiple_of(2);
+        let stats = RunStats::default();
+        let earlier_faults = START_TIME..START_TIME;
+        let history = Vec::new();
         Ok(Self {
             rng,
             pace,
@@ -231,7 +233,8 @@ impl Scenario {
 
     /// Pauses some machines. Their wall clocks are right afterward, but their monotonic clocks have stood still.
     fn pause(&mut self) -> Result<bool, String> {
-        let (paused, duration) = (self.some_nodes(), self.duration(&PAUSES));
+        let paused = self.some_nodes();
+        let duration = self.duration(&PAUSES);
         self.history.push(format!("paused {paused:?} for {duration}"));
         self.cluster.nodes.iter_mut().enumerate().for_each(|(index, node)| node.is_paused = paused.contains(&index));
         self.cluster.report_after(duration)?;
@@ -244,7 +247,8 @@ impl Scenario {
 
     /// Gives some nodes the same error, or each its own, and returns their number.
     fn set_wrong_clocks(&mut self) -> usize {
-        let (wrong, is_shared) = (self.some_nodes(), self.rng.chance(70));
+        let wrong = self.some_nodes();
+        let is_shared = self.rng.chance(70);
         let mut error = 0;
         for index in &wrong {
             if error == 0 || !is_shared {
@@ -390,7 +394,8 @@ impl Scenario {
     }
 
     fn check_time(&self) -> CheckResult {
-        let (time, now) = (self.cluster.state.time(), self.cluster.now);
+        let time = self.cluster.state.time();
+        let now = self.cluster.now;
         let error = time.since(now).max(now.since(time));
         ensure!(error <= MINUTE, "cluster time is wrong by {error}");
         ensure!(self.cluster.state.is_time_known(), "tokens are refused although cluster time is right");
@@ -443,7 +448,8 @@ impl Scenario {
     /// Returns the indexes of one node, a majority, or all.
     fn some_nodes(&mut self) -> Vec<usize> {
         let voters = self.cluster.nodes.len();
-        let (first, count) = (self.rng.index(voters), *self.rng.pick(&[1, voters / 2 + 1, voters, voters]));
+        let first = self.rng.index(voters);
+        let count = *self.rng.pick(&[1, voters / 2 + 1, voters, voters]);
         (first..first + count).map(|index| index % voters).collect()
     }
 

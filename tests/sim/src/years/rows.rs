@@ -90,7 +90,8 @@ impl Rows {
         self.rows.retain(|row| row.first() != Some(&table));
         self.rows.extend(other.rows.into_iter().filter(|row| row.first() == Some(&table)));
         self.rows.sort_by_key(|row| row.first().copied());
-        let (mut bytes, mut sum) = (self.magic, [0_u8; 32]);
+        let mut bytes = self.magic;
+        let mut sum = [0_u8; 32];
         for row in &self.rows {
             bytes.extend(u32::try_from(row.len()).unwrap_or(u32::MAX).to_be_bytes());
             bytes.extend(row);

@@ -95,7 +95,8 @@ fn every_action_that_updates_settings_records_new_values() {
     let mut has_new_values = std::collections::BTreeMap::<_, bool>::new();
     // With a few seeds, every call of a rare action may happen to change nothing. Later seeds run only in that case.
     let leaves = (1..=60).flat_map(|seed| {
-        let (mut state, log) = (State::new(), sim::world::World::new(seed).varied_log(4_000));
+        let mut state = State::new();
+        let log = sim::world::World::new(seed).varied_log(4_000);
         log.into_iter().filter_map(move |entry| Some((seed, state.apply(&entry).record?)))
     });
     for (seed, leaf) in leaves {

@@ -50,12 +50,17 @@ fn many_runs_reach_rare_events() {
 }
 
 fn check_short_runs(seeds: u64) {
-    let (first, seeds, steps) = (env_or("SEED", 1), env_or("SEEDS", seeds), env_or("STEPS", STEPS));
+    let first = env_or("SEED", 1);
+    let seeds = env_or("SEEDS", seeds);
+    let steps = env_or("STEPS", STEPS);
     let stats = run_seeds(first, seeds, |seed| sim::run(seed, usize::try_from(steps).unwrap_or(usize::MAX)));
     let total = |field: fn(&RunStats) -> u64| stats.iter().map(field).sum::<u64>();
-    let [entries, accepted, stale] = [total(|t| t.entries), total(|t| t.accepted), total(|t| t.stale)];
-    let [repeated, scheduled, crashes] =
-        [total(|t| t.repeated), total(|t| t.scheduled_rotations), total(|t| t.crashes)];
+    let entries = total(|t| t.entries);
+    let accepted = total(|t| t.accepted);
+    let stale = total(|t| t.stale);
+    let repeated = total(|t| t.repeated);
+    let scheduled = total(|t| t.scheduled_rotations);
+    let crashes = total(|t| t.crashes);
     let root_rotations = total(|t| t.root_rotations);
     eprintln!(
         "{seeds} seeds: {entries} entries, {accepted} accepted, {stale} stale, {repeated} repeated, \
@@ -73,11 +78,15 @@ fn check_short_runs(seeds: u64) {
 
 /// Covers events that take many steps: version activation, and scheduled destructions that are executed or canceled.
 fn check_long_runs(seeds: u64) {
-    let (first, seeds) = (env_or("SEED", 1), env_or("LONG_SEEDS", seeds));
+    let first = env_or("SEED", 1);
+    let seeds = env_or("LONG_SEEDS", seeds);
     let stats = run_seeds(first, seeds, |seed| sim::run(seed, LONG_STEPS));
     let total = |field: fn(&RunStats) -> u64| stats.iter().map(field).sum::<u64>();
-    let [activated, destroyed, restored] = [total(|t| t.activated), total(|t| t.destroyed), total(|t| t.restored)];
-    let [count_rotations, exhausted] = [total(|t| t.count_rotations), total(|t| t.exhausted)];
+    let activated = total(|t| t.activated);
+    let destroyed = total(|t| t.destroyed);
+    let restored = total(|t| t.restored);
+    let count_rotations = total(|t| t.count_rotations);
+    let exhausted = total(|t| t.exhausted);
     eprintln!(
         "{seeds} long seeds: {activated} versions activated, {destroyed} scheduled destructions, {restored} restores, \
          {count_rotations} count-based rotations, {exhausted} usage limit refusals"

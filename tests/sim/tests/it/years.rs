@@ -12,11 +12,15 @@ const BUG_SEEDS_MAX: u64 = 20;
 
 #[test]
 fn service_returns_after_every_clock_fault_in_ten_years() {
-    let (seeds, pace) = (env_or("SEEDS", SEEDS), if env_or("DAILY", 0) == 0 { Pace::Fast } else { Pace::Daily });
+    let seeds = env_or("SEEDS", SEEDS);
+    let pace = if env_or("DAILY", 0) == 0 { Pace::Fast } else { Pace::Daily };
     let stats = run_seeds(env_or("SEED", 1), seeds, |seed| years::run(seed, pace, None));
     let total = |field: fn(&RunStats) -> u64| stats.iter().map(field).sum::<u64>();
-    let [faults, resets, destructions] = [total(|t| t.faults), total(|t| t.resets), total(|t| t.destructions)];
-    let [renewals, recoveries] = [total(|t| t.admin_renewals), total(|t| t.admin_recoveries)];
+    let faults = total(|t| t.faults);
+    let resets = total(|t| t.resets);
+    let destructions = total(|t| t.destructions);
+    let renewals = total(|t| t.admin_renewals);
+    let recoveries = total(|t| t.admin_recoveries);
     let bytes = stats.iter().map(|run| run.bytes_max).max().unwrap_or(0);
     eprintln!(
         "{seeds} seeds: {faults} faults, {resets} resets, {renewals} admin renewals, {recoveries} admin recoveries, \

@@ -11,7 +11,8 @@ fn main() -> ExitCode {
 }
 
 fn regenerate() -> Result<(), Box<dyn Error>> {
-    let (root, protos) = (tidy::root(), tidy::root().join("proto"));
+    let root = tidy::root();
+    let protos = tidy::root().join("proto");
     // The debug form of a compile error has its file and line.
     let pool = proto_gen::compiler(&protos).map_err(|error| format!("{error:?}"))?.descriptor_pool();
     for file in action_gen::generate(&files::text_files(&root, &["toml"])?, &pool)? {

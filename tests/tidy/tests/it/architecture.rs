@@ -184,9 +184,11 @@ impl<'ast> Visit<'ast> for TestNames {
 
 #[test]
 fn generated_code_is_up_to_date() {
-    let (protos, fresh) = (root().join("proto"), tempfile::tempdir().unwrap());
+    let protos = root().join("proto");
+    let fresh = tempfile::tempdir().unwrap();
     proto_gen::generate(&protos, fresh.path()).unwrap();
-    let (checked_in, expected) = (read_dir_files(&protos.join("src/gen")), read_dir_files(fresh.path()));
+    let checked_in = read_dir_files(&protos.join("src/gen"));
+    let expected = read_dir_files(fresh.path());
     for (name, bytes) in &expected {
         let same = checked_in.iter().any(|(n, b)| n == name && b == bytes);
         assert!(same, "proto/src/gen/{name} is out of date; run `make proto`");

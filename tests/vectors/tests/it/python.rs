@@ -17,7 +17,8 @@ fn decode(vectors: &Path) -> Output {
 #[ignore = "needs python3 with the cryptography package"]
 fn python_decoder_accepts_vectors_and_rejects_tampering() {
     let output = decode(&vectors_dir().join("vectors.json"));
-    let (stdout, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stdout}{error}");
     assert!(stdout.contains("opened 20 vectors, refused 26 bad ones"), "{stdout}");
 }
@@ -43,8 +44,9 @@ fn python_decoder_detects_incorrect_vector() {
     let mut mislabeled = set.clone();
     let invalid = mislabeled.refused.first_mut().expect("set should contain an invalid vector");
     invalid.ciphertext = Some(ciphertext.to_owned());
-    (invalid.namespace, invalid.context, invalid.aad) =
-        (example.namespace.clone(), example.context.clone(), example.aad.clone());
+    invalid.namespace = example.namespace.clone();
+    invalid.context = example.context.clone();
+    invalid.aad = example.aad.clone();
     mislabeled.vectors.truncate(1);
     std::fs::write(&path, serde_json::to_vec(&mislabeled).expect("failed to serialize vectors")).expect("writes");
     let output = decode(&path);

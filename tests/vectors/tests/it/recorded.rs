@@ -29,13 +29,15 @@ struct Output {
 fn recorded_ciphertexts_macs_and_signatures_verify() {
     let file = std::fs::read(vectors_dir().join("recorded.json")).expect("reads");
     let Recording { message, namespace, context, outputs } = serde_json::from_slice(&file).expect("parses");
-    let (namespace, message) = (NamespaceName::parse(&namespace).expect("valid name"), message.as_bytes());
+    let namespace = NamespaceName::parse(&namespace).expect("valid name");
+    let message = message.as_bytes();
     let context = EncryptionContext::new(context).expect("valid context");
     let binding = Binding::new(&namespace, &context, b"").expect("valid binding");
     assert_eq!(outputs.len(), 12);
     for Output { algorithm, key_id, version, key, output } in outputs {
         let algorithm = Algorithm::parse(&algorithm).expect("known algorithm");
-        let (id, key) = (KeyId(decode_hex(&key_id).try_into().expect("16 bytes")), decode_hex(&key));
+        let id = KeyId(decode_hex(&key_id).try_into().expect("16 bytes"));
+        let key = decode_hex(&key);
         let material = || KeyMaterial::new(id, version, algorithm, &key).expect("locks");
         let verify = |output: &[u8]| -> Result<(), Refusal> {
             match algorithm.purpose() {

@@ -67,7 +67,8 @@ async fn decrypt_with_all_apis(
         Ok(mut reader) => reader.read_to_end(&mut read).is_ok(),
         Err(_) => false,
     };
-    let (value, stream) = (value.map_err(|e| e.reason()), stream.map_err(|e| e.reason()));
+    let value = value.map_err(|e| e.reason());
+    let stream = stream.map_err(|e| e.reason());
     assert!(value == stream, "async stream decryption differs from whole-value decryption");
     assert!(value.as_ref().ok() == reader.then_some(&read), "blocking reader differs from whole-value decryption");
     value
@@ -77,7 +78,8 @@ async fn decrypt_with_all_apis(
 async fn client_decrypts_all_client_side_vectors() {
     let set: VectorSet =
         serde_json::from_slice(&std::fs::read(vectors_dir().join("vectors.json")).expect("reads")).expect("parses");
-    let (mut client_side, mut server_only) = (0, 0);
+    let mut client_side = 0;
+    let mut server_only = 0;
     for vector in &set.vectors {
         let encrypted = ciphertext(vector.ciphertext.as_ref(), vector.ciphertext_file.as_ref());
         let expected = vector

@@ -52,7 +52,9 @@ fn vectors_match_reference_implementation() {
             }
         };
         let flags = [suite, encrypted[5]];
-        let (id, version, salt) = (decode_hex(&vector.key_id), vector.version.to_be_bytes(), decode_hex(&vector.salt));
+        let id = decode_hex(&vector.key_id);
+        let version = vector.version.to_be_bytes();
+        let salt = decode_hex(&vector.salt);
         let expected = [b"CHCY", &flags[..], &id, &version, &salt, &decode_hex(&vector.commitment), &body].concat();
         assert!(encrypted == expected, "{}", vector.name);
     }
@@ -136,10 +138,12 @@ fn decrypt_vector(
     encrypted: &[u8],
 ) -> Result<Vec<u8>, Refusal> {
     let namespace = NamespaceName::parse(namespace).expect("invalid namespace name");
-    let (context, aad) = (EncryptionContext::new(pairs.iter().cloned())?, decode_hex(aad));
+    let context = EncryptionContext::new(pairs.iter().cloned())?;
+    let aad = decode_hex(aad);
     let binding = Binding::new(&namespace, &context, &aad)?;
     let parsed = Ciphertext::parse(encrypted)?;
-    let (id, version) = (parsed.header.key_id, parsed.header.version);
+    let id = parsed.header.key_id;
+    let version = parsed.header.version;
     let material: [u8; 32] = decode_hex(material).try_into().expect("32 bytes");
     // In an envelope file, the key's algorithm is the suite of the wrapped data key.
     let wrapped = encrypted.get(94..232).filter(|_| matches!(parsed.header.kind, CiphertextKind::EnvelopeFile(_)));

@@ -27,7 +27,8 @@ impl Mutation<AccessFeature> for wire::ReportPostureRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (agent, posture) = (calling_agent(context.caller)?, parse(self)?);
+        let agent = calling_agent(context.caller)?;
+        let posture = parse(self)?;
         match context.state.posture(&agent) {
             Some(stored) if stored.posture == posture => Ok(Command::Posture(PostureCommand::Refresh { agent })),
             // A new posture makes the leader authorize every pending mutation again, so limit how often it changes.

@@ -82,7 +82,8 @@ struct MeshWatch {
 
 impl MeshWatch {
     fn open(context: &QueryContext<'_>) -> Result<Self, Refusal> {
-        let (agent, unsealed) = (calling_agent(context.caller)?, context.node.unsealed()?);
+        let agent = calling_agent(context.caller)?;
+        let unsealed = context.node.unsealed()?;
         unsealed.local::<MeshAgents>().with(&context.state, &agent, |row| row.streams += 1);
         context.node.local::<AccessMetrics>().mesh_streams.inc();
         Ok(Self {

@@ -32,7 +32,9 @@ pub(super) fn list(
     let is_left =
         |name: &&NamespaceName| parent.is_none_or(|parent| parent == *name) && name.as_str() >= last_namespace;
     for namespace in state.undestroyed_namespaces().map(|(name, _)| name).filter(is_left) {
-        let (authorizer, mut objects, mut defaults) = (reviewer.authorizer(Some(namespace)), Vec::new(), Vec::new());
+        let authorizer = reviewer.authorizer(Some(namespace));
+        let mut objects = Vec::new();
+        let mut defaults = Vec::new();
         for collection in ["aliases", "entries", "keys"] {
             let placeholders = reviewer.collection(&subject, namespace, collection);
             let default =
@@ -86,7 +88,8 @@ fn parse_subject(reviewer: &Reviewer<'_>, name: &str) -> Result<(Subject, Vec<St
 
 /// Returns a namespace, its aliases, keys and entries, and its services in the mesh.
 fn resources_of(reviewer: &Reviewer<'_>, namespace: &NamespaceName) -> Vec<Object> {
-    let (state, own) = (reviewer.state, || namespace.clone());
+    let state = reviewer.state;
+    let own = || namespace.clone();
     let entries = state.entries(namespace, None, usize::MAX).items;
     let keys = state.keys(namespace, None, usize::MAX).items.into_iter().filter(|(_, key)| key.destroyed.is_none());
     let aliases = state.aliases(namespace, None, usize::MAX).items.into_iter();

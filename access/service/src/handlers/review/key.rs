@@ -84,7 +84,8 @@ pub(super) fn list(reviewer: &Reviewer<'_>, name: &str, page: &mut Page) -> Resu
 
 /// Returns the names of all that may have access in one of `namespaces`, as far as the caller may learn them.
 fn candidates(reviewer: &Reviewer<'_>, namespaces: &BTreeSet<&NamespaceName>) -> BTreeSet<String> {
-    let (state, is_cluster_wide) = (reviewer.state, reviewer.confined_to.is_none());
+    let state = reviewer.state;
+    let is_cluster_wide = reviewer.confined_to.is_none();
     let bindings = state.unexpired_bindings(reviewer.confined_to.as_ref(), None, usize::MAX, reviewer.now).items;
     let bindings =
         bindings.iter().filter(|binding| binding.scope.namespace().is_none_or(|name| namespaces.contains(name)));

@@ -47,7 +47,8 @@ impl Query<AccessFeature> for wire::ListAccessRequest {
             authz::authorize(context.unsealed, &context.state, context.caller, Action::ListAccess, &Target::Cluster);
         let confined_to = parent.clone().filter(|_| on_cluster.is_err());
         let subject = format!("{}{}", self.key, self.principal);
-        let (unsealed, state) = (context.node.unsealed()?, context.state.clone());
+        let unsealed = context.node.unsealed()?;
+        let state = context.state.clone();
         let turn = POLICY_QUEUE.wait(confined_to.as_ref()).await;
         let task = tokio::task::spawn_blocking(move || {
             let _turn = turn;

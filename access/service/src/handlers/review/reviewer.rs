@@ -60,7 +60,8 @@ impl<'a> Reviewer<'a> {
         action: Option<Action>,
     ) -> Self {
         let placeholder = format!("x{}", hex::encode(crypto::entropy::array::<12>()));
-        let (now, assumption) = (effective_time(state), Assumption::default());
+        let now = effective_time(state);
+        let assumption = Assumption::default();
         Self { unsealed, state, now, confined_to, action, placeholder, assumption }
     }
 
@@ -128,7 +129,8 @@ impl<'a> Reviewer<'a> {
 
     /// Builds the policy request for any action. The policies are not shown its context.
     pub(super) fn request(&self, subject: &Subject, object: &Object) -> Request {
-        let (principal, context) = (&subject.principal, Context { now: self.now, ..Context::default() });
+        let principal = &subject.principal;
+        let context = Context { now: self.now, ..Context::default() };
         let base = authz::request(
             self.state,
             principal,
@@ -163,8 +165,8 @@ impl<'a> Reviewer<'a> {
             resource: object.is_placeholder,
         };
         let [best, worst] = self.assumption.best_and_worst(unknown).map(|assumption| authorizer.assuming(assumption));
-        let (mut grouped, restriction) =
-            (BTreeMap::<_, Vec<String>>::new(), LazyCell::new(|| self.restriction(subject)));
+        let mut grouped = BTreeMap::<_, Vec<String>>::new();
+        let restriction = LazyCell::new(|| self.restriction(subject));
         for action in authorizer.candidates(&request).actions.into_iter().filter(is_wanted) {
             request.action = action;
             let Some((mut effect, through, mut conditions)) = self.decide(&best, &worst, subject, &request) else {
@@ -177,7 +179,8 @@ impl<'a> Reviewer<'a> {
             grouped.entry((effect, through, conditions)).or_default().push(action.name().to_owned());
         }
         let rows = grouped.into_iter().map(|((effect, through, conditions), actions)| {
-            let (principal, resource) = (subject.name.clone(), object.name.clone());
+            let principal = subject.name.clone();
+            let resource = object.name.clone();
             wire::Access { principal, resource, effect: effect.to_owned(), actions, through, conditions }
         });
         rows.collect()
@@ -197,7 +200,8 @@ impl<'a> Reviewer<'a> {
                 (ALLOWED, worst.matching(request), Vec::new())
             }
             Decision::Permit(_) => {
-                let (possible, certain) = (best.matching(request), worst.matching(request));
+                let possible = best.matching(request);
+                let certain = worst.matching(request);
                 let open = possible.symmetric_difference(&certain).take(NAMED_MAX);
                 let describe = |(id, is_forbid): &(Arc<str>, bool)| match is_forbid {
                     true => format!("unless {id} forbids the request"),
@@ -259,7 +263,8 @@ impl<'a> Reviewer<'a> {
 
     /// Returns what limits a principal's authentication, and the best effect that this leaves.
     fn restriction(&self, subject: &Subject) -> Option<(&'static str, String)> {
-        let (state, principal) = (self.state, &subject.principal);
+        let state = self.state;
+        let principal = &subject.principal;
         let owner = if let Principal::Workload(id) = principal { state.path_prefixes().owner(id) } else { None };
         if subject.is_placeholder || (self.confined_to.is_some() && self.confined_to != owner) {
             return None;

@@ -226,7 +226,8 @@ mod tests {
 
     #[test]
     fn lookups_that_providers_make_use_an_index() {
-        let (state, provider) = (State::new(), IdentityProviderName::parse("corp").expect("valid name"));
+        let state = State::new();
+        let provider = IdentityProviderName::parse("corp").expect("valid name");
         for (kind, text, is_indexed) in [
             (Kind::User, r#"USERNAME Eq "Alice""#, true),
             (Kind::User, r#"active eq true and externalId eq "1""#, true),

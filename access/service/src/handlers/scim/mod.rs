@@ -37,7 +37,8 @@ impl Mutation<AccessFeature> for wire::PutUserRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (provider, id) = (resource_name::identity_provider(&self.parent)?, id_or_new(&self.id, context)?);
+        let provider = resource_name::identity_provider(&self.parent)?;
+        let id = id_or_new(&self.id, context)?;
         let change = ScimUserChange {
             user_name: self.user_name.clone(),
             external_id: self.external_id.clone(),
@@ -53,7 +54,8 @@ impl Mutation<AccessFeature> for wire::PutUserRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ScimUser, Refusal> {
-        let (provider, id) = (resource_name::identity_provider(&self.parent)?, id_or_new(&self.id, context)?);
+        let provider = resource_name::identity_provider(&self.parent)?;
+        let id = id_or_new(&self.id, context)?;
         user(context.state, &provider, &id, false).ok_or_else(|| Refusal::not_found(ResourceKind::User, &id))
     }
 }
@@ -106,7 +108,8 @@ impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (provider, id) = (resource_name::identity_provider(&self.parent)?, id_or_new(&self.id, context)?);
+        let provider = resource_name::identity_provider(&self.parent)?;
+        let id = id_or_new(&self.id, context)?;
         if self.add_members.len().max(self.remove_members.len()) > MEMBERS_MAX {
             let message = format!("the request lists more than {MEMBERS_MAX} members: split it");
             return Err(Refusal::invalid(message));
@@ -126,7 +129,8 @@ impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ScimGroup, Refusal> {
-        let (provider, id) = (resource_name::identity_provider(&self.parent)?, id_or_new(&self.id, context)?);
+        let provider = resource_name::identity_provider(&self.parent)?;
+        let id = id_or_new(&self.id, context)?;
         group(context.state, &provider, &id, self.omit_members)
             .ok_or_else(|| Refusal::not_found(ResourceKind::Group, &id))
     }
@@ -201,7 +205,8 @@ impl Listing {
         if let Some(provider) = only.as_ref().filter(|provider| state.identity_provider(provider).is_none()) {
             return Err(Refusal::not_found(ResourceKind::IdentityProvider, provider));
         }
-        let (filter, size) = (ScimFilter::parse(&self.filter)?, page::size(self.page_size)?);
+        let filter = ScimFilter::parse(&self.filter)?;
+        let size = page::size(self.page_size)?;
         let after = page::parse_token(&self.page_token, |text| {
             let (provider, id) = text.split_once('/')?;
             Some((IdentityProviderName::parse(provider).ok()?, id.to_owned()))
@@ -213,7 +218,10 @@ impl Listing {
             }
         }
         let start = after.map_or(0, |(provider, id)| matches.partition_point(|key| *key <= (&provider, id.as_str())));
-        let (mut items, mut bytes, mut last, mut next) = (Vec::new(), 0, None, None);
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        let mut last = None;
+        let mut next = None;
         for (provider, id) in matches.iter().copied().skip(start).skip(self.skip as usize) {
             let Some(item) = convert(state, provider, id, omit_memberships) else { continue };
             bytes += item.encoded_len();

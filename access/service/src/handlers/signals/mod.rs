@@ -72,7 +72,8 @@ impl Mutation<AccessFeature> for wire::SetRiskRequest {
 
 impl Query<AccessFeature> for wire::ListSignalsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListSignalsResponse, Detail), Refusal> {
-        let (after, size) = (page::parse_token(&self.page_token, Principal::parse)?, page::size(self.page_size)?);
+        let after = page::parse_token(&self.page_token, Principal::parse)?;
+        let size = page::size(self.page_size)?;
         let result = list_page(&self.filter, "chancery.access.v1.SignalRecord", size, after, |after, size| {
             context.state.signals_after(after, size).map(|(principal, row)| record(principal, row))
         })?;

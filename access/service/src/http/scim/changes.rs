@@ -123,7 +123,9 @@ impl Changes {
                 }
                 // Entra ID lists the members to remove in `value`. Without a list, `remove` means all members.
                 if operation == Operation::Replace || (operation == Operation::Remove && value.is_null()) {
-                    (self.replace_members, self.add, self.remove) = (true, BTreeSet::new(), BTreeSet::new());
+                    self.replace_members = true;
+                    self.add = BTreeSet::new();
+                    self.remove = BTreeSet::new();
                 }
                 for id in ids {
                     self.set_member(id, operation != Operation::Remove);

@@ -149,13 +149,15 @@ impl Call<'_> {
 
     /// Responds with one page of the resources of the given types, which are listed one type after the other.
     async fn search(&self, kinds: &[Kind], parameters: &Parameters) -> Result<Response, ScimError> {
-        let (mut resources, mut total) = (Vec::new(), 0);
+        let mut resources = Vec::new();
+        let mut total = 0;
         let skip = parameters.start_index - 1;
         for kind in kinds {
             let next = skip + resources.len() as u64;
             // A page that ended before the last resource of the previous type must not continue with this one.
             let count = if next < total { 0 } else { parameters.count.saturating_sub(resources.len()) };
-            let (start, with_members) = (next.saturating_sub(total), parameters.returns("members"));
+            let start = next.saturating_sub(total);
+            let with_members = parameters.returns("members");
             let (page, matches) = self.list(*kind, &parameters.filter, start, count, with_members).await?;
             resources.extend(page.into_iter().take(count).map(|resource| parameters.project(resource)));
             total += matches;
@@ -172,9 +174,13 @@ impl Call<'_> {
         count: usize,
         with_members: bool,
     ) -> Result<(Vec<Value>, u64), ScimError> {
-        let (node, context) = (&self.api.node, self.context.clone());
-        let (parent, filter, page_token) = (self.parent.clone(), filter.to_owned(), String::new());
-        let (skip, page_size) = (skip.min(SCIM_USERS_MAX) as u32, i32::try_from(count.max(1)).unwrap_or(i32::MAX));
+        let node = &self.api.node;
+        let context = self.context.clone();
+        let parent = self.parent.clone();
+        let filter = filter.to_owned();
+        let page_token = String::new();
+        let skip = skip.min(SCIM_USERS_MAX) as u32;
+        let page_size = i32::try_from(count.max(1)).unwrap_or(i32::MAX);
         match kind {
             Kind::User => {
                 let request = wire::ListUsersRequest { parent, page_size, page_token, filter, skip, omit_groups: true };
@@ -204,8 +210,8 @@ impl Call<'_> {
             Err(error) => error,
         };
         let revocation = {
-            let (provider, state) =
-                (resource_name::identity_provider(&self.parent)?, self.api.node.unsealed()?.state());
+            let provider = resource_name::identity_provider(&self.parent)?;
+            let state = self.api.node.unsealed()?.state();
             let is_member = |user: &str| state.scim_user(&provider, user).is_some_and(|row| row.groups.contains(id));
             changes.into_revocation(kind, is_member)
         };
@@ -216,7 +222,8 @@ impl Call<'_> {
 
     /// Changes a resource, or creates one if `id` is empty, and returns it.
     async fn put(&self, kind: Kind, id: &str, changes: Changes, with_members: bool) -> Result<Value, ScimError> {
-        let (parent, id) = (self.parent.clone(), id.to_owned());
+        let parent = self.parent.clone();
+        let id = id.to_owned();
         match kind {
             Kind::User => {
                 let request = wire::PutUserRequest {

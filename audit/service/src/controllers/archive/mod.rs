@@ -99,7 +99,8 @@ struct Upload {
 
 impl Archiver {
     async fn run(mut self) {
-        let (node, unsealed) = (Arc::clone(&self.node), Arc::clone(&self.unsealed));
+        let node = Arc::clone(&self.node);
+        let unsealed = Arc::clone(&self.unsealed);
         let mut has_more = false;
         while next_leader_tick(&unsealed, if has_more { Duration::ZERO } else { CHECK_INTERVAL }).await {
             let mut round = pin!(async {
@@ -152,7 +153,8 @@ impl Archiver {
     }
 
     async fn upload_if_due(&mut self, state: &State, committed: Head) -> Result<Option<Upload>, String> {
-        let (log, start) = (committed.log, next_index(state, committed.log));
+        let log = committed.log;
+        let start = next_index(state, committed.log);
         let end = committed.size.min(self.unsealed.audit.head(log).map_or(0, |local| local.size));
         if start >= end || !self.is_due(state, log, start, end).await? {
             return Ok(None);
@@ -227,7 +229,8 @@ impl Archiver {
 
     /// Describes the archive as it will be once the uploads are committed.
     async fn manifest(&mut self, state: &State, uploads: &[Upload]) -> Manifest {
-        let (mut heads, mut gaps) = (Vec::new(), state.audit_gaps());
+        let mut heads = Vec::new();
+        let mut gaps = state.audit_gaps();
         gaps.retain(|gap| !matches!(gap.cause, GapCause::Archived | GapCause::Pruned));
         for Head { log, .. } in state.audit_heads() {
             let row = state.audit_log(log);

@@ -116,7 +116,9 @@ impl<'a> Delivery<'a> {
         };
         self.cursors.retain(|log, _| heads.iter().any(|head| head.log == *log));
         let deadline = Instant::now() + sink.round_duration();
-        let (mut sent, mut skipped, mut idle_logs) = (self.cursors.clone(), 0, 0);
+        let mut sent = self.cursors.clone();
+        let mut skipped = 0;
+        let mut idle_logs = 0;
         while idle_logs < heads.len() && Instant::now() < deadline {
             self.turn = (self.turn + 1) % heads.len();
             let Some(head) = heads.get(self.turn) else { break };
@@ -185,7 +187,8 @@ async fn read_batch(
     gaps: &[Gap],
     encoder: Encoder,
 ) -> Result<Option<Batch>, String> {
-    let (cluster, log) = (unsealed.cluster, head.log);
+    let cluster = unsealed.cluster;
+    let log = head.log;
     let skip = |end: u64, cause: GapCause| -> Result<Option<Batch>, String> {
         let message = encoder.gap(cluster, Gap { log, start: from, end, cause }, unsealed.now());
         let message = message.map_err(|error| error.to_string())?;

@@ -48,7 +48,8 @@ fn open(path: &Path) -> io::Result<(BufWriter<File>, u64)> {
 
 /// Removes a partly written last line, and returns the new size. Its record was not confirmed, so it is sent again.
 fn remove_torn_line(file: &File, size: u64) -> io::Result<u64> {
-    let (mut complete, mut block) = (size, [0; 4_096]);
+    let mut complete = size;
+    let mut block = [0; 4_096];
     while complete > 0 {
         let start = complete.saturating_sub(block.len() as u64);
         let length = usize::try_from(complete - start).map_err(io::Error::other)?;

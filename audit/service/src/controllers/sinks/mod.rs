@@ -40,7 +40,8 @@ async fn report_lag(unsealed: &UnsealedNode, config: &SinkConfig, metrics: &Sink
     loop {
         let lag: u64 = {
             let state = unsealed.state();
-            let (heads, cursors) = (heads_for(&state, &config.target), initial_cursors(&state, &config.name));
+            let heads = heads_for(&state, &config.target);
+            let cursors = initial_cursors(&state, &config.name);
             heads.iter().map(|head| head.size.saturating_sub(cursors.get(&head.log).copied().unwrap_or(0))).sum()
         };
         metrics.lag.set(i64::try_from(lag).unwrap_or(i64::MAX));

@@ -39,7 +39,8 @@ pub(super) fn encode(event: OcsfEvent) -> Vec<u8> {
         Severity::High => (17, "ERROR"),
         Severity::Critical => (21, "FATAL"),
     };
-    let (nanos, body) = (event.at.0.saturating_mul(1_000_000), Value::String(event.json));
+    let nanos = event.at.0.saturating_mul(1_000_000);
+    let body = Value::String(event.json);
     format!(
         r#"{{"timeUnixNano":"{nanos}","severityNumber":{number},"severityText":"{text}","body":{{"stringValue":{body}}}}}"#
     )
@@ -65,7 +66,9 @@ impl Exporter {
 
     /// Sends log records or spans, like [`Self::send`]. `start` is the request up to the first of them.
     pub async fn send_items(&self, start: &str, records: &[Vec<u8>]) -> Result<u64, SinkError> {
-        let (mut pending, mut limit, mut rejected) = (records, records.len(), 0);
+        let mut pending = records;
+        let mut limit = records.len();
+        let mut rejected = 0;
         while !pending.is_empty() {
             let (part, rest) = pending.split_at(limit.min(pending.len()));
             let body = [start.as_bytes(), part.join(&b',').as_slice(), REQUEST_END.as_bytes()].concat();

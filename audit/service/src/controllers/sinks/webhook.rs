@@ -128,7 +128,8 @@ fn is_refusal(status: StatusCode) -> bool {
 fn rejection_notice(id: &str, event: &Value) -> Vec<u8> {
     let field = |path: &str| event.pointer(path).cloned().unwrap_or_default();
     let data = json!({"type": field("/type"), "name": field("/data/name"), "record": field("/data/record")});
-    let (timestamp, cluster) = (field("/timestamp"), field("/cluster"));
+    let timestamp = field("/timestamp");
+    let cluster = field("/cluster");
     json!({"id": id, "type": "event.rejected", "timestamp": timestamp, "cluster": cluster, "data": data})
         .to_string()
         .into_bytes()

@@ -90,7 +90,8 @@ pub(super) async fn allowed_addresses(
 
 /// Connects only to addresses that it has checked, so that a second DNS response cannot change them.
 async fn get(config: &AcmeConfig, resolver: &Resolver, url: &Url) -> Result<Response, Failure> {
-    let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
+    let host = url.host_str().unwrap_or_default();
+    let port = url.port_or_known_default().unwrap_or_default();
     let addresses = allowed_addresses(config, resolver, &url.host().unwrap_or(Host::Domain("")), port).await?;
     let first = addresses.first().map(ToString::to_string).unwrap_or_default();
     let failed = |error: &dyn std::fmt::Debug| {

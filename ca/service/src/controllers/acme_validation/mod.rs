@@ -67,7 +67,8 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
 /// Makes one attempt, and proposes the result if it succeeded or is the last. If the proposal fails, the challenge
 /// stays in the state and gets another attempt.
 async fn attempt(node: &Node, unsealed: &UnsealedNode, challenge: AcmeValidation, is_last: bool) -> ChallengeId {
-    let (id, kind) = (challenge_id(&challenge), challenge.kind);
+    let id = challenge_id(&challenge);
+    let kind = challenge.kind;
     let result = tokio::time::timeout(ATTEMPT_TIMEOUT, Box::pin(validate(&node.config.acme, &challenge))).await;
     let timed_out = || {
         let detail = format!("the validation of `{}` timed out: check the server and any firewall", challenge.name);
@@ -92,7 +93,8 @@ async fn attempt(node: &Node, unsealed: &UnsealedNode, challenge: AcmeValidation
 }
 
 async fn validate(config: &AcmeConfig, challenge: &AcmeValidation) -> Result<(), Failure> {
-    let (resolver, AcmeValidation { name, token, expected, .. }) = (Resolver::new(&config.dns_resolvers)?, challenge);
+    let resolver = Resolver::new(&config.dns_resolvers)?;
+    let AcmeValidation { name, token, expected, .. } = challenge;
     let host = match name {
         CertificateName::Dns(domain) | CertificateName::Wildcard(domain) => Host::Domain(domain.as_str()),
         CertificateName::Ip(IpAddr::V4(address)) => Host::Ipv4(*address),

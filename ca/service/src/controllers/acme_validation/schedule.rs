@@ -92,13 +92,16 @@ mod tests {
     use super::*;
 
     fn challenges(namespace: &str, count: usize) -> Vec<ChallengeId> {
-        let (namespace, order) = (NamespaceName::parse(namespace).expect("valid name"), AcmeOrderId([0; 16]));
+        let namespace = NamespaceName::parse(namespace).expect("valid name");
+        let order = AcmeOrderId([0; 16]);
         (0..count).map(|index| ChallengeId { namespace: namespace.clone(), order, index }).collect()
     }
 
     #[test]
     fn failing_challenge_gets_five_attempts_and_is_then_forgotten() {
-        let (mut schedule, processing, start) = (Schedule::default(), challenges("shop", 1), Instant::now());
+        let mut schedule = Schedule::default();
+        let processing = challenges("shop", 1);
+        let start = Instant::now();
         let mut attempts = Vec::new();
         for second in 0..=30 {
             let now = start + Duration::from_secs(second);
@@ -122,7 +125,8 @@ mod tests {
 
     #[test]
     fn busy_namespaces_do_not_starve_another() {
-        let (mut schedule, now) = (Schedule::default(), Instant::now());
+        let mut schedule = Schedule::default();
+        let now = Instant::now();
         assert_eq!(schedule.start_due(&challenges("aa", 100), now).len(), RUNNING_PER_NAMESPACE_MAX);
         let busy = ["aa", "bb", "cc", "dd", "ee"].into_iter().flat_map(|namespace| challenges(namespace, 100));
         let mut processing: Vec<_> = busy.collect();

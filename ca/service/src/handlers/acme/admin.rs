@@ -63,7 +63,8 @@ impl Mutation<CaFeature> for wire::CreateAcmeKeyRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        let ((namespace, profile), id) = (resource_name::certificate_profile(&self.profile)?, new_key_id(context));
+        let (namespace, profile) = resource_name::certificate_profile(&self.profile)?;
+        let id = new_key_id(context);
         let row =
             context.state.acme_key(&namespace, id).ok_or_else(|| Refusal::not_found(ResourceKind::AcmeKey, &id))?;
         let hmac_key = if self.validate_only {
@@ -120,7 +121,8 @@ impl Query<CaFeature> for wire::ListAcmeKeysRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let namespace = context.target.namespace()?;
         context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
-        let (after, size) = (page::parse_token(&self.page_token, AcmeKeyId::from_hex)?, page::size(self.page_size)?);
+        let after = page::parse_token(&self.page_token, AcmeKeyId::from_hex)?;
+        let size = page::size(self.page_size)?;
         let result = list_page(&self.filter, "chancery.ca.v1.AcmeKey", size, after, |after, size| {
             context.state.acme_keys(namespace, after, size).map(|(id, row)| to_wire(namespace, id, row))
         })?;
@@ -137,8 +139,8 @@ impl Query<CaFeature> for wire::ListAcmeAccountsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let namespace = context.target.namespace()?;
         context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
-        let (after, size) =
-            (page::parse_token(&self.page_token, AcmeAccountId::from_hex)?, page::size(self.page_size)?);
+        let after = page::parse_token(&self.page_token, AcmeAccountId::from_hex)?;
+        let size = page::size(self.page_size)?;
         let result = list_page(&self.filter, "chancery.ca.v1.AcmeAccount", size, after, |after, size| {
             context.state.acme_accounts(namespace, after, size).map(|(id, row)| resources::account(namespace, id, row))
         })?;

@@ -125,15 +125,18 @@ async fn prepare_finalization(unsealed: &UnsealedNode, url: &str, jws: &[u8]) ->
         return Ok(Prepared::default());
     }
     // A refusal from here is final, so a new leader must not base it on a stale state.
-    let (state, now) = (unsealed.fresh_state().await?, unsealed.signing_time()?);
-    let (keyring, namespace) = (Arc::clone(&unsealed.keyring), request.namespace().clone());
+    let state = unsealed.fresh_state().await?;
+    let now = unsealed.signing_time()?;
+    let keyring = Arc::clone(&unsealed.keyring);
+    let namespace = request.namespace().clone();
     let uses_hsm = state.profile_uses_hsm(&namespace, &request.signed.path.profile);
     let build = move || finalize(&keyring, &state, &request, now);
     Ok(Prepared::new(unsealed.keyring.run_signing(uses_hsm, Some(&namespace), build).await?))
 }
 
 fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-    let (state, path) = (context.state, &request.signed.path);
+    let state = context.state;
+    let path = &request.signed.path;
     // Verify again, because the account or the ACME key may have changed since authentication.
     let sender = request.verify(Some(context.keyring), state)?;
     let namespace = path.namespace.clone();
@@ -143,8 +146,9 @@ fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result
         }
         Operation::NewAccount => {
             let (binding, contacts) = sender.registration.unzip();
-            let (profile, id, contacts) =
-                (path.profile.clone(), account_of(context.caller)?, contacts.unwrap_or_default());
+            let profile = path.profile.clone();
+            let id = account_of(context.caller)?;
+            let contacts = contacts.unwrap_or_default();
             return Ok(Command::Acme(AcmeCommand::CreateAccount {
                 namespace,
                 profile,
@@ -182,7 +186,8 @@ fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result
             AcmeChange::Finalize { order: *order, certificate: None }
         }
         Operation::Revoke(der, reason) => {
-            let (serial, reason) = (find_certificate(state, &namespace, der)?, *reason);
+            let serial = find_certificate(state, &namespace, der)?;
+            let reason = *reason;
             // `apply` checks this too, but a leaked certificate key must not cause more than one log entry.
             check_not_revoked(state, &namespace, serial)?;
             if matches!(sender.principal, Principal::CertificateHolder(_)) {
@@ -191,7 +196,8 @@ fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result
             AcmeChange::Revoke { serial, reason }
         }
     };
-    let (account, signer) = (account_of(context.caller)?, sender.key.thumbprint());
+    let account = account_of(context.caller)?;
+    let signer = sender.key.thumbprint();
     Ok(Command::Acme(AcmeCommand::Signed { namespace, account, signer, change }))
 }
 
@@ -229,7 +235,8 @@ fn check_name_constraints(state: &State, path: &AcmePath, names: &[CertificateNa
 
 /// Builds the command that finalizes an order. It has no certificate if the request repeats the finalization.
 fn finalize(keyring: &Keyring, state: &State, request: &AcmeRequest, now: Time) -> Result<Command, Refusal> {
-    let (path, sender) = (&request.signed.path, request.verify(None, state)?);
+    let path = &request.signed.path;
+    let sender = request.verify(None, state)?;
     let (Operation::Finalize(id, csr), Principal::AcmeAccount(namespace, account)) =
         (&request.operation, &sender.principal)
     else {
@@ -242,7 +249,8 @@ fn finalize(keyring: &Keyring, state: &State, request: &AcmeRequest, now: Time) 
     } else {
         Some(Box::new(sign(keyring, state, path, order, csr, &sender.key, now)?))
     };
-    let (signer, change) = (sender.key.thumbprint(), AcmeChange::Finalize { order: *id, certificate });
+    let signer = sender.key.thumbprint();
+    let change = AcmeChange::Finalize { order: *id, certificate };
     Ok(Command::Acme(AcmeCommand::Signed { namespace: namespace.clone(), account: *account, signer, change }))
 }
 

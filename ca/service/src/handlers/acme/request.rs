@@ -244,9 +244,12 @@ mod tests {
     fn accepting(sent_to: &str, signed_for: &str, payload: &str) -> Vec<Action> {
         let url = |rest: &str| format!("https://node/acme/shop/web/{}", rest.replace("ID", &"ab".repeat(16)));
         let header = json!({"alg": "ES256", "url": url(signed_for), "kid": url("account/ID")}).to_string();
-        let (protected, payload) = (URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(payload));
+        let protected = URL_SAFE_NO_PAD.encode(header);
+        let payload = URL_SAFE_NO_PAD.encode(payload);
         let jws = json!({"protected": protected, "payload": payload, "signature": ""}).to_string();
-        let (url, state, credentials) = (url(sent_to), State::new(), Credentials::anonymous(FrontEnd::Grpc));
+        let url = url(sent_to);
+        let state = State::new();
+        let credentials = Credentials::anonymous(FrontEnd::Grpc);
         let is_accepted = |action: &Action| {
             let result = authenticate(*action, &url, jws.as_bytes(), None, &state, &credentials);
             result.is_err_and(|refusal| refusal.cause() == Some(Cause::Acme(ProblemType::AccountDoesNotExist)))

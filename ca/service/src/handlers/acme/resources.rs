@@ -12,7 +12,8 @@ use types::{AcmeAccountId, AcmeOrderId, NamespaceName, Principal, Refusal, Resou
 
 /// Returns the resource that a verified request's URL names, if it belongs to the request's account.
 pub(super) fn read(state: &State, request: &SignedRequest) -> Result<wire::AcmeResponse, Refusal> {
-    let (AcmePath { namespace, profile, resource }, now) = (&request.path, effective_time(state));
+    let AcmePath { namespace, profile, resource } = &request.path;
+    let now = effective_time(state);
     let no_account = || ProblemType::AccountDoesNotExist.refusal("the account no longer exists");
     let owner = match &request.signer {
         Signer::Account(id) => *id,

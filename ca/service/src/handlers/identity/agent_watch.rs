@@ -66,7 +66,8 @@ impl AgentWatch {
             messages.push(wire::WatchResponse { revision: state.index(), incremental: true, ..Default::default() });
         }
         if let Some(first) = messages.first_mut() {
-            (first.current_time, self.time_sent) = (timestamp(now), now);
+            first.current_time = timestamp(now);
+            self.time_sent = now;
         }
         self.last_sent = Some(SentState {
             bundle_sequence: state.bundle_sequence(),
@@ -106,11 +107,13 @@ fn messages(state: &State, agent: &AgentName, sent: Option<&SentState>) -> Resul
     }
     let mut messages = parts.finish();
     for message in &mut messages {
-        (message.revision, message.incremental, message.trust_replaced) =
-            (state.index(), is_incremental, replace_trust);
+        message.revision = state.index();
+        message.incremental = is_incremental;
+        message.trust_replaced = replace_trust;
     }
     if let Some(last) = messages.last_mut() {
-        (last.bundle, last.shared) = (bundle, state.is_shared_agent(agent));
+        last.bundle = bundle;
+        last.shared = state.is_shared_agent(agent);
         if replace_trust {
             let own = state.path_prefixes().iter().filter(|(_, namespace)| state.may_deliver(agent, namespace));
             last.path_prefixes = own.map(|(prefix, namespace)| (prefix.clone(), namespace.to_string())).collect();
@@ -129,12 +132,14 @@ fn add_trust_data(state: &State, agent: &AgentName, parts: &mut UpdateBuilder) {
         parts.push_revocation(wire::Revocation { principal: String::new(), reason: String::new(), ..revocation });
     }
     for (namespace, target) in state.response_revocations_for_agent(agent) {
-        let (parent, (spiffe_id, serial)) = (format!("namespaces/{namespace}"), ca::revocation_target(&target));
+        let parent = format!("namespaces/{namespace}");
+        let (spiffe_id, serial) = ca::revocation_target(&target);
         let quarantined = serial.is_empty();
         parts.push_revocation(wire::Revocation { parent, spiffe_id, serial, quarantined, ..Default::default() });
     }
     for (trust_domain, row) in state.federations().filter(|(_, row)| !row.document.is_empty()) {
-        let (trust_domain, document) = (trust_domain.to_string(), row.document.clone());
+        let trust_domain = trust_domain.to_string();
+        let document = row.document.clone();
         parts.push_foreign_bundle(wire::FederatedBundle { trust_domain, document });
     }
 }

@@ -133,7 +133,8 @@ impl Mutation<CaFeature> for wire::SetAttestorRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let requested = self.attestor.clone().unwrap_or_default();
-        let (name, attestor) = (resource_name::attestor(&requested.name)?, Box::new(from_wire(&requested)?));
+        let name = resource_name::attestor(&requested.name)?;
+        let attestor = Box::new(from_wire(&requested)?);
         context.require_etag(&requested.etag, Command::Attestor(AttestorCommand::Set { name, attestor }))
     }
 

@@ -155,7 +155,8 @@ impl Query<CaFeature, ServerStreaming> for wire::WatchEntriesRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
-        let (ns, caller) = (resource_name::namespace(&self.parent)?, context.caller.clone());
+        let ns = resource_name::namespace(&self.parent)?;
+        let caller = context.caller.clone();
         context.state.namespace(&ns).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &ns))?;
         let mut last_sent: Option<StateView> = None;
         let next_messages = move |WatchCheck { unsealed, state, .. }: &WatchCheck<'_>| {
@@ -175,7 +176,8 @@ fn watch_messages(
     ns: NamespaceName,
     last_sent: Option<StateView>,
 ) -> impl Iterator<Item = wire::WatchEntriesResponse> + Send {
-    let (mut after, mut has_more) = (None, true);
+    let mut after = None;
+    let mut has_more = true;
     std::iter::from_fn(move || {
         if !has_more {
             return None;
@@ -200,7 +202,9 @@ fn watch_message(
             state.entries(ns, after, usize::MAX).items.into_iter().map(|(name, entry)| (name, Some(entry))).collect()
         }
     };
-    let (mut message, mut bytes, mut last) = (wire::WatchEntriesResponse::default(), 0_usize, None);
+    let mut message = wire::WatchEntriesResponse::default();
+    let mut bytes = 0_usize;
+    let mut last = None;
     for (name, entry) in changes {
         if bytes >= types::limits::WATCH_PART_BYTES {
             message.has_more = true;
@@ -210,7 +214,8 @@ fn watch_message(
             Some(entry) => prost::Message::encoded_len(message.entries.push_mut(ca::entry(state, ns, name, entry))),
             None => message.removed_entries.push_mut(format!("namespaces/{ns}/entries/{name}")).len(),
         };
-        (bytes, last) = (bytes.saturating_add(size), Some(name));
+        bytes = bytes.saturating_add(size);
+        last = Some(name);
     }
     (message, last.cloned())
 }

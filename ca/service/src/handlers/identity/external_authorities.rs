@@ -16,7 +16,8 @@ use crate::CaFeature;
 /// Returns the external authorities, or the default message if there are none.
 fn to_wire(state: &State) -> wire::ExternalAuthorities {
     let Some(row) = state.external_authorities() else { return wire::ExternalAuthorities::default() };
-    let (bundle, sync) = (state.external_bundle(), row.sync.as_ref());
+    let bundle = state.external_bundle();
+    let sync = row.sync.as_ref();
     let last_expiry = bundle.as_ref().and_then(|bundle| ca::keys::last_expiry(&bundle.roots));
     wire::ExternalAuthorities {
         document: row.document.clone(),
@@ -59,7 +60,8 @@ impl Mutation<CaFeature> for wire::SyncExternalAuthoritiesRequest {
     request_fields!(dry);
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (document, acknowledged_sequence) = (self.document.clone(), self.acknowledged_sequence);
+        let document = self.document.clone();
+        let acknowledged_sequence = self.acknowledged_sequence;
         Ok(ExternalAuthoritiesCommand::Sync { document, acknowledged_sequence }.into())
     }
 

@@ -56,7 +56,8 @@ macro_rules! impl_revocation_mutation {
             }
 
             fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::Revocation, Refusal> {
-                let (ns, target) = (resource_name::namespace(&self.parent)?, $target(self)?);
+                let ns = resource_name::namespace(&self.parent)?;
+                let target = $target(self)?;
                 let row = context.state.revocations(&ns).find(|(stored, _)| **stored == target);
                 let revoked_token_count = if let Reply::Count(count) = reply { *count } else { 0 };
                 row.map(|(target, row)| wire::Revocation { revoked_token_count, ..ca::revocation(&ns, target, row) })

@@ -81,7 +81,8 @@ impl Query<CaFeature> for wire::IssueX509SvidRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         // Validate sizes before the request enters the signing queue.
         let values = TemplateValues::new(self.variables)?;
-        let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
+        let unsealed = context.node.unsealed()?;
+        let caller = context.caller.clone();
         let sign = move || {
             let state = recheck_before_signing(&unsealed, &caller)?;
             let mut issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::X509Svid)?;
@@ -91,7 +92,8 @@ impl Query<CaFeature> for wire::IssueX509SvidRequest {
             let IssuableIdentity { ns, identity, agent, serial, .. } = &issuable;
             let names: Vec<_> = identity.dns_names.iter().cloned().map(CertificateName::Dns).collect();
             state.check_names_owned(ns, &names)?;
-            let (grant, key) = (issuable.grant(), &RequestedKey::from_csr(&self.csr)?);
+            let grant = issuable.grant();
+            let key = &RequestedKey::from_csr(&self.csr)?;
             let (issued, signers) = with_issuer(&unsealed, &state, |issuer, now| {
                 let issued = issuer.issue_svid(&SvidSigningRequest {
                     identity,
@@ -145,14 +147,18 @@ impl Query<CaFeature> for wire::IssueJwtSvidRequest {
         ::ca::jwt::check_audience(&self.audience)?;
         let values = TemplateValues::new(self.variables)?;
         let audience = self.audience.join(" ");
-        let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
+        let unsealed = context.node.unsealed()?;
+        let caller = context.caller.clone();
         let issuer = context.node.config.web.issuer.clone();
         let sign = move || {
             let state = recheck_before_signing(&unsealed, &caller)?;
             let issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::JwtSvid)?;
             let IssuableIdentity { identity, agent, serial, .. } = &issuable;
-            let (grant, issuer, audience) = (issuable.grant(), issuer.as_deref(), self.audience.as_slice());
-            let (authority, now) = (active_authority(&state, unsealed.node)?, unsealed.signing_time()?);
+            let grant = issuable.grant();
+            let issuer = issuer.as_deref();
+            let audience = self.audience.as_slice();
+            let authority = active_authority(&state, unsealed.node)?;
+            let now = unsealed.signing_time()?;
             let jwt_request =
                 JwtSigningRequest { identity, agent: agent.as_ref(), grant, audience, issuer, serial: *serial, now };
             let key = jwt_key_hash(authority);

@@ -79,7 +79,8 @@ impl Query<CaFeature> for wire::ListCertificatesRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
-        let (state, namespace): (&State, _) = (&context.state, context.target.namespace()?);
+        let state: &State = &context.state;
+        let namespace = context.target.namespace()?;
         state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let within = self.expires_within.as_ref().map(|within| parse_duration("expires_within", within)).transpose()?;
         let now = context.unsealed.now();

@@ -81,7 +81,9 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
             // A refusal from here is final, so a new leader must not base it on a stale state.
             let state = unsealed.fresh_state().await?;
             let issuance = Issuance::new(node, unsealed, state, self.clone(), caller, true).await?;
-            let (keyring, state, now) = (Arc::clone(&unsealed.keyring), unsealed.state(), unsealed.signing_time()?);
+            let keyring = Arc::clone(&unsealed.keyring);
+            let state = unsealed.state();
+            let now = unsealed.signing_time()?;
             let sign = move |issuance: Issuance| {
                 let signed = issuance.sign(&keyring, &state, now)?;
                 Ok((signed.serial, issuance.command(&state, signed, now)?, issuance))
@@ -99,7 +101,8 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::Certificate, Refusal> {
-        let ((namespace, _), serial) = (resource_name::certificate_profile(&self.profile)?, replied_serial(reply)?);
+        let (namespace, _) = resource_name::certificate_profile(&self.profile)?;
+        let serial = replied_serial(reply)?;
         let mut certificate = describe(context.state, &namespace, serial)?;
         if self.validate_only {
             certificate.name.clear();
@@ -143,7 +146,8 @@ impl Query<CaFeature> for wire::CreateCertificateRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::Certificate, Detail), Refusal> {
         let issuance =
             Issuance::new(context.node, context.unsealed, context.state.clone(), self, context.caller, false).await?;
-        let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
+        let unsealed = context.node.unsealed()?;
+        let caller = context.caller.clone();
         // Policies saw the default lifetime of this revision.
         let revision = find_profile(&context.state, &issuance.request).map(|row| row.revision);
         let sign = move |issuance: Issuance| {
@@ -209,7 +213,9 @@ impl Issuance {
         unsealed: &UnsealedNode,
         work: impl FnOnce(Self) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
-        let (state, namespace, caller) = (unsealed.state(), self.namespace.clone(), self.caller.clone());
+        let state = unsealed.state();
+        let namespace = self.namespace.clone();
+        let caller = self.caller.clone();
         let uses_hsm = state.profile_uses_hsm(&namespace, &self.profile);
         let active =
             find_profile(&state, &self.request).and_then(|row| state.certificate_issuer(&row.issuer)?.active());
@@ -225,7 +231,8 @@ impl Issuance {
     /// Checks the request and signs its certificate. A dry run signs nothing.
     fn sign(&self, keyring: &Keyring, state: &State, now: Time) -> Result<SignedCertificate, Refusal> {
         let Self { namespace, profile, caller, names, is_stored, .. } = self;
-        let (ttl, key) = (requested_ttl(&self.request)?, self.key(state)?);
+        let ttl = requested_ttl(&self.request)?;
+        let key = self.key(state)?;
         let signing = SigningRequest { namespace, profile, caller, key: &key, names, ttl, now, is_stored: *is_stored };
         if self.request.validate_only {
             check_certificate(state, &signing)
@@ -253,7 +260,8 @@ impl Issuance {
 
     /// Returns the command that stores the certificate, which was signed under `state`.
     fn command(&self, state: &State, signed: SignedCertificate, now: Time) -> Result<CertificateCommand, Refusal> {
-        let (namespace, profile) = (self.namespace.clone(), self.profile.clone());
+        let namespace = self.namespace.clone();
+        let profile = self.profile.clone();
         let certificate = Box::new(SignedCertificate { agent: self.agent.clone(), ..signed });
         let Some((row, rules)) = self.subordinate(state) else {
             return Ok(CertificateCommand::Create { namespace, profile, certificate });
@@ -263,7 +271,8 @@ impl Issuance {
             let files = [std::slice::from_ref(&certificate.der), above.map(Chain::certificates).unwrap_or_default()];
             validate_chain(state, &format!("certificateIssuers/{issuer}"), &files.concat(), now)
         });
-        let (revision, chain) = (row.revision, chain.transpose()?);
+        let revision = row.revision;
+        let chain = chain.transpose()?;
         Ok(CertificateCommand::CreateSubordinate { namespace, profile, revision, certificate, chain })
     }
 
@@ -291,8 +300,8 @@ fn describe_unstored(
 ) -> Result<(wire::Certificate, Detail), Refusal> {
     let signer = state.certificate_issuer_key(&signed.issuer_key);
     let (issuer, issuer_version, version) = signer.ok_or_else(|| internal("the issuer's key is missing"))?;
-    let (serial, names): (_, Vec<String>) =
-        (signed.serial.to_hex(), signed.names.iter().map(ToString::to_string).collect());
+    let serial = signed.serial.to_hex();
+    let names: Vec<String> = signed.names.iter().map(ToString::to_string).collect();
     let detail = Detail::new()
         .text("serial", &serial)
         .text("certificate_issuer", issuer.as_str())

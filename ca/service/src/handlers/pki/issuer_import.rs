@@ -28,7 +28,8 @@ pub(super) async fn builder(
     unsealed: &UnsealedNode,
 ) -> Result<CommandBuilder, Refusal> {
     let issuer = required(request.issuer.as_ref())?;
-    let (name, settings) = (resource_name::certificate_issuer(&issuer.name)?, parse_settings(issuer)?);
+    let name = resource_name::certificate_issuer(&issuer.name)?;
+    let settings = parse_settings(issuer)?;
     if request.self_signed || request.ttl.is_some() || !issuer.subject.is_empty() || !issuer.hsm_key.is_empty() {
         return Err(Refusal::invalid(
             "an imported CA already has a key and a certificate: omit `subject`, `hsm_key`, `self_signed` and `ttl`",
@@ -44,7 +45,8 @@ pub(super) async fn builder(
     // The wrapping key may just have been created through another node. Using it needs the lease.
     unsealed.fresh_state().await?;
     unsealed.lease.check(ClockReading::now())?;
-    let (now, path_length) = (unsealed.now(), parse_path_length(issuer.path_length)?);
+    let now = unsealed.now();
+    let path_length = parse_path_length(issuer.path_length)?;
     let build = move |keyring: &Keyring, state: &State| -> Result<Command, Refusal> {
         let key = unwrap_key(keyring, state, &wrapped, key_type)?;
         if !Chain::certifies(&files, key.spki_der())? {
@@ -61,7 +63,8 @@ pub(super) async fn builder(
         let subject = Subject::from_certificate(chain.certificate());
         let subject = subject.map_or_else(|| Subject::parse(&format!("CN={name}")), Ok)?;
         let key = Box::new(certificate_issuers::wrap(keyring, state, &key, &subject, path_length)?);
-        let (chain, imported_crl) = (Some(Box::new(chain)), Some(entries));
+        let chain = Some(Box::new(chain));
+        let imported_crl = Some(entries);
         Ok(Command::CertificateIssuer(CertificateIssuerCommand::Create {
             name,
             subject,
@@ -85,14 +88,16 @@ fn unwrap_key(
         Ok(WireFormat::Jwk) => KeyFormat::Jwk,
         _ => return Err(Refusal::invalid("the format of `private_key` must be PKCS8 or JWK")),
     };
-    let (wrapping, algorithm) = (wrapping_material(keyring, state, wrapped)?, certificate_issuers::algorithm(key_type));
+    let wrapping = wrapping_material(keyring, state, wrapped)?;
+    let algorithm = certificate_issuers::algorithm(key_type);
     let material = kms::unwrap_import(&wrapping, &wrapped.wrapped_key, algorithm, format)?;
     IssuerKey::from_pkcs8(key_type, material.secret.expose()).map_err(internal)
 }
 
 /// Returns the version of the wrapping key, if it is usable.
 fn wrapping_material(keyring: &Keyring, state: &State, wrapped: &WrappedKey) -> Result<Arc<KeyMaterial>, Refusal> {
-    let ((namespace, name), version) = (resource_name::key(&wrapped.wrapping_key)?, wrapped.wrapping_version);
+    let (namespace, name) = resource_name::key(&wrapped.wrapping_key)?;
+    let version = wrapped.wrapping_version;
     let key = state.key(&namespace, &name).ok_or_else(|| Refusal::not_found(ResourceKind::Key, &name))?;
     let row =
         state.key_version(&key.id, version).ok_or_else(|| Refusal::not_found(ResourceKind::KeyVersion, &version))?;

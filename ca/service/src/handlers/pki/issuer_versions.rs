@@ -136,10 +136,12 @@ impl Mutation<CaFeature> for wire::ImportCertificateChainRequest {
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
-        let (name, files, now) = (self.name.clone(), self.files.clone(), unsealed.now());
+        let name = self.name.clone();
+        let files = self.files.clone();
+        let now = unsealed.now();
         let import = move |_: &Keyring, state: &State| {
-            let ((key, chain), name) =
-                (validate_chain(state, &name, &files, now)?, resource_name::certificate_issuer(&name)?);
+            let (key, chain) = validate_chain(state, &name, &files, now)?;
+            let name = resource_name::certificate_issuer(&name)?;
             Ok(Command::CertificateIssuer(CertificateIssuerCommand::Import { name, key, chain }))
         };
         prepare_command(unsealed, None, Box::new(import)).await
@@ -214,7 +216,8 @@ impl NewVersion {
             None => None,
         };
         // A refusal from here is final, so a new leader must not base it on a stale state.
-        let (state, keyring) = (unsealed.fresh_state().await?, Arc::clone(&unsealed.keyring));
+        let state = unsealed.fresh_state().await?;
+        let keyring = Arc::clone(&unsealed.keyring);
         let now = if self.root_ttl.is_some() { unsealed.signing_time()? } else { unsealed.now() };
         let uses_hsm = self.hsm_key.is_some();
         let build = move || {
@@ -233,7 +236,8 @@ impl NewVersion {
 
     /// Builds the command with a temporary key that is fast to generate, and checks that `apply` would accept it.
     fn dry_run(self, context: &MutationContext<'_>, action: Action) -> Result<Command, Refusal> {
-        let (key, now) = (IssuerKey::generate(IssuerKeyType::EcdsaP256), effective_time(context.state));
+        let key = IssuerKey::generate(IssuerKeyType::EcdsaP256);
+        let now = effective_time(context.state);
         let command = self.into_command(&key.map_err(internal)?, context.keyring, context.state, now)?;
         let proposal = Proposal::new(context.caller.principal.clone(), now, command);
         PlanCheck::new(context.state, 1, now).run(action, Vec::new(), &proposal)?;

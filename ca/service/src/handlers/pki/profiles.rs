@@ -103,7 +103,8 @@ impl Query<CaFeature> for wire::ListCertificateProfilesRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
-        let (state, namespace): (&State, _) = (&context.state, context.target.namespace()?);
+        let state: &State = &context.state;
+        let namespace = context.target.namespace()?;
         state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let after = page::parse_token(&self.page_token, |text| CertificateProfileName::parse(text).ok())?;
         let size = page::size(self.page_size)?;

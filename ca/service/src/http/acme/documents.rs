@@ -220,7 +220,9 @@ mod tests {
 
     #[tokio::test]
     async fn processing_challenge_links_to_its_authorization() {
-        let (kind, status, token) = ("dns-01".to_owned(), "processing".to_owned(), "t".to_owned());
+        let kind = "dns-01".to_owned();
+        let status = "processing".to_owned();
+        let token = "t".to_owned();
         let challenge = Some(AcmeChallenge { kind, status, token, ..AcmeChallenge::default() });
         expect![[r#"
             200 OK

@@ -116,7 +116,8 @@ fn report(api: &HttpApi, head: &Parts, urls: Option<&Urls>, error: HttpError) ->
     // can send the retry to another node.
     let needs_other_node = matches!(refusal.reason, Reason::Draining | Reason::Sealed | Reason::Removed);
     if needs_other_node && head.method == Method::POST {
-        (problem.kind, problem.status) = (ProblemType::BadNonce, ProblemType::BadNonce.status());
+        problem.kind = ProblemType::BadNonce;
+        problem.status = ProblemType::BadNonce.status();
     }
     api.node.local::<AcmeMetrics>().count_problem(problem.kind.as_str());
 
@@ -170,7 +171,8 @@ mod tests {
             let request = http::Request::builder().uri(target).header(HOST, host).body(()).expect("valid request");
             parse_url(&request.into_parts().0).ok().map(|urls| urls.of(Resource::NewOrder))
         };
-        let (path, expected) = ("/acme/shop/web/directory", Some("https://[::1]:7443/acme/shop/web/new-order"));
+        let path = "/acme/shop/web/directory";
+        let expected = Some("https://[::1]:7443/acme/shop/web/new-order");
         assert_eq!(url("[::1]:7443", path).as_deref(), expected);
         assert_eq!(url("ignored", &format!("https://[::1]:7443{path}")).as_deref(), expected);
         for host in ["", "user@node", "node/acme/other/web", "node>;rel=up", &"a".repeat(300)] {

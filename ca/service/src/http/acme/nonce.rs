@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn nonces_from_before_a_time_reset_are_dropped() {
-        let (used, future) = (UsedNonces::default(), id(2 * NOW.0, 0));
+        let used = UsedNonces::default();
+        let future = id(2 * NOW.0, 0);
         *used.0.lock() = Used { ids: [future].into(), forgotten: future };
         assert_eq!(used.consume(KEY, &encode(KEY, id(NOW.0, 0)), NOW), Ok(()));
         assert_eq!(used.0.lock().ids.len(), 1);

@@ -48,7 +48,8 @@ pub(super) fn verify_dir(
         // An `archived` gap explains why a node lacks records, but the archive must have them.
         gaps.retain(|gap| gap.cause != GapCause::Archived);
     }
-    let (mut reports, mut notes) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut notes = Vec::new();
     if source == Source::Export && gaps.iter().any(|gap| gap.cause == GapCause::Archived) {
         notes.push("this directory is an export, not an archive: the archived records were not checked".to_owned());
     }
@@ -87,7 +88,8 @@ fn find_cluster_dir(dir: &Path, key: &NoteVerifier) -> Result<PathBuf, Failure> 
     names.retain(|name| cluster.as_ref().is_some_and(|cluster| name.starts_with(cluster.as_str())));
     match names.as_slice() {
         [] if !has_logs && !held.is_empty() => {
-            let (held, cluster) = (printable(&held.join(", ")), cluster.as_deref().unwrap_or("(unknown)"));
+            let held = printable(&held.join(", "));
+            let cluster = cluster.as_deref().unwrap_or("(unknown)");
             let message = format!("`{}` holds the logs of {held}, but the key is for cluster {cluster}", dir.display());
             Err(Failure::new(Exit::Unverified, message)
                 .hint("pass the `audit public-key` of the cluster that wrote the logs"))
@@ -127,7 +129,8 @@ fn verify_archived_log(
     earlier: &[NoteVerifier],
     check: &mut LogCheck<'_>,
 ) -> Result<Option<String>, Failure> {
-    let (log, names) = (manifest_head.log, list(dir)?);
+    let log = manifest_head.log;
+    let names = list(dir)?;
     let ranges: Vec<(u64, u64)> = names.iter().filter_map(|name| parse_object_name(name)).collect();
     for (_, end) in &ranges {
         check.watch(*end);

@@ -82,7 +82,8 @@ fn write_object(dir: &Path, leaves: &[Vec<u8>], start: usize, end: usize) {
 
 /// Returns an archive of 30 records, with objects that overlap as they can after a crash.
 fn archive() -> TempDir {
-    let (dir, leaves) = (tempfile::tempdir().expect("creates"), leaves(30));
+    let dir = tempfile::tempdir().expect("creates");
+    let leaves = leaves(30);
     for (start, end) in [(0, 4), (0, 10), (4, 8), (10, 20), (20, 30)] {
         write_object(dir.path(), &leaves, start, end);
     }
@@ -110,7 +111,8 @@ fn remove(path: PathBuf) {
 
 /// Verifies `dir` against an earlier signed note, if any.
 fn verify(dir: &Path, saved_note: Option<String>) -> Report {
-    let (key, file) = (signer(1).verifier(), tempfile::NamedTempFile::new().expect("creates"));
+    let key = signer(1).verifier();
+    let file = tempfile::NamedTempFile::new().expect("creates");
     let saved = saved_note.map(|note| {
         fs::write(file.path(), note).expect("writes");
         read_saved(file.path(), &key, &[]).expect("valid note")
@@ -279,7 +281,8 @@ fn accepted_loss_is_not_a_rollback() {
 
 #[test]
 fn archive_of_another_cluster_names_both_clusters() {
-    let (dir, other) = (TempDir::new().expect("directory"), ClusterId([2; 16]).to_string());
+    let dir = TempDir::new().expect("directory");
+    let other = ClusterId([2; 16]).to_string();
     fs::create_dir(dir.path().join(&other)).expect("create");
     fs::write(dir.path().join(&other).join(MANIFEST_NAME), "").expect("write");
     let failure = find_cluster_dir(dir.path(), &signer(1).verifier()).expect_err("wrong cluster");
@@ -288,7 +291,9 @@ fn archive_of_another_cluster_names_both_clusters() {
 
 #[test]
 fn replaced_key_verifies_only_objects_that_the_new_manifest_covers() {
-    let (dir, old, new) = (archive(), [signer(1).verifier()], signer(2).verifier());
+    let dir = archive();
+    let old = [signer(1).verifier()];
+    let new = signer(2).verifier();
     let check = |earlier: &[NoteVerifier]| verify_dir(dir.path(), &new, earlier, &[]).expect("reads the directory");
     assert_fails("manifest of the old key", &check(&old), "not signed by this key");
     let text = old[0].open(&manifest(&leaves(30), 0, GapCause::Pruned)).expect("valid note");

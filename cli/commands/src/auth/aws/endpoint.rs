@@ -129,7 +129,8 @@ mod tests {
     }
 
     async fn get(endpoint: &Endpoint, header: &str) -> String {
-        let (mut stream, mut response) = (TcpStream::connect(endpoint.address).await.unwrap(), String::new());
+        let mut stream = TcpStream::connect(endpoint.address).await.unwrap();
+        let mut response = String::new();
         stream.write_all(format!("GET / HTTP/1.1\r\n{header}\r\n\r\n").as_bytes()).await.unwrap();
         stream.read_to_string(&mut response).await.unwrap();
         response
@@ -141,7 +142,8 @@ mod tests {
 
     #[tokio::test]
     async fn request_needs_the_token() {
-        let ((endpoint, calls), (other, _)) = (start().await, start().await);
+        let (endpoint, calls) = start().await;
+        let (other, _) = start().await;
         drop(calls);
         let header = |token: &str| format!("Authorization: {token}");
         for header in ["Host: localhost".to_owned(), header(""), header(&endpoint.token[1..]), header(&other.token)] {
@@ -170,7 +172,8 @@ mod tests {
         let (endpoint, mut calls) = start().await;
         let header = format!("Authorization: {}", endpoint.token);
         let flood = async {
-            let (call, mut idle) = (calls.recv().await.unwrap(), Vec::new());
+            let call = calls.recv().await.unwrap();
+            let mut idle = Vec::new();
             for _ in 0..CONNECTIONS_MAX {
                 idle.push(TcpStream::connect(endpoint.address).await.unwrap());
             }

@@ -79,7 +79,8 @@ pub(crate) async fn run(command: AwsCommand, context: &Context) -> Result<(), Fa
     let ttl = if let AwsCommand::Credentials { ttl } = command { ttl.map(to_wire_duration) } else { None };
     let request = CreateAwsCredentialsRequest { ttl, namespace: context.chosen_parent() };
     let fetch = move || {
-        let (tokens, request) = (tokens.clone(), request.clone());
+        let tokens = tokens.clone();
+        let request = request.clone();
         async move { Ok::<_, Failure>(tokens.create_aws_credentials(request).await?) }.boxed()
     };
     // `exec` and `serve` discard these, but must not start if the cluster refuses the caller.

@@ -121,7 +121,8 @@ mod tests {
             ("/callback?state=s&code=ours", "200"),
             ("/callback?state=s&code=later", "200"),
         ] {
-            let (mut stream, mut response) = (TcpStream::connect(address).await.expect("connects"), String::new());
+            let mut stream = TcpStream::connect(address).await.expect("connects");
+            let mut response = String::new();
             let request = format!("GET {target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
             stream.write_all(request.as_bytes()).await.expect("writes");
             stream.read_to_string(&mut response).await.expect("reads");

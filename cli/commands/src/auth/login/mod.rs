@@ -61,7 +61,8 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
     let request = if args.device {
         provider.device_flow(!args.no_browser).await?
     } else {
-        let (host, port) = (if args.localhost { "localhost" } else { "127.0.0.1" }, args.port.unwrap_or(0));
+        let host = if args.localhost { "localhost" } else { "127.0.0.1" };
+        let port = args.port.unwrap_or(0);
         provider.code_flow(config.cluster_key_hash, host, port, !args.no_browser, args.reauthenticate).await?
     };
     let login = anonymous.tokens().login(request).await;

@@ -102,7 +102,8 @@ impl Provider {
         use_browser: bool,
         reauthenticate: bool,
     ) -> Result<LoginRequest, Failure> {
-        let (state, (challenge, verifier)) = (random_text(), generate_pkce());
+        let state = random_text();
+        let (challenge, verifier) = generate_pkce();
         // Name the cluster, so that its nodes cannot use the ID token at another cluster with the same provider.
         let nonce = format!("{}{:.32}", cluster_key.login_nonce_prefix(), random_text());
         let callback = Callback::listen(port, state.clone(), self.metadata.issuer.clone()).await?;

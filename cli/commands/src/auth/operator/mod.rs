@@ -167,7 +167,8 @@ fn key_create(protection: &KeyProtectionArgs, context: &Context) -> Result<(), F
     let had_key = credentials_dir.has_key();
     let signer = protection.load_or_generate_key(&credentials_dir, context)?;
     let spki = signer.spki_der();
-    let (public_key, dir) = (STANDARD.encode(&spki), credentials_dir.path().display().to_string());
+    let public_key = STANDARD.encode(&spki);
+    let dir = credentials_dir.path().display().to_string();
     if context.format() == Format::Table {
         let place = if credentials_dir.has_key_file() { "key stored in" } else { "key in ssh-agent chosen for" };
         let place = if had_key { "kept the existing key of" } else { place };
@@ -265,7 +266,8 @@ async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
     // Cache the trust document now: a sealed cluster cannot serve it, and unsealing needs it. Any client key may fetch
     // it.
     let identity = Identity::self_signed(&P256Signer::generate(), &name, now())?;
-    let (trust_cache, timeout) = (Some(credentials_dir.trust_cache()), context.timeout());
+    let trust_cache = Some(credentials_dir.trust_cache());
+    let timeout = context.timeout();
     let config = Config { trust_cache, timeout, ..Config::new(endpoints, identity, cluster_key_hash) };
     match Client::connect(config).await {
         // Ignore errors: a cached document also works, although it may lack the newest nodes.

@@ -130,13 +130,15 @@ impl Run<'_> {
         if self.context.dry_run() || !matches!(status, Status::Outdated { .. }) {
             return Ok(status);
         }
-        let (name, timeout) = (link.clone(), self.context.timeout());
+        let name = link.clone();
+        let timeout = self.context.timeout();
         let file = blocking(move || LockedFile::open(name, timeout)).await?;
         // Another run may have held the lock.
         let status = self.status(&file.start).await?;
         let Status::Outdated { primary_version } = status else { return Ok(status) };
 
-        let (mut new, to) = (decode(&file.start), self.to.as_ref().map(|key| key.name.as_str()));
+        let mut new = decode(&file.start);
+        let to = self.to.as_ref().map(|key| key.name.as_str());
         let summary = rewrap_value(&self.client, self.binding, to, &mut new).await;
         let summary = summary.map_err(|error| {
             explain_vault_format(error.into(), super::VAULT_FORMAT).hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)

@@ -102,7 +102,8 @@ impl LockedFile {
             self.check_unchanged()
         })?;
         for link in links.iter().filter(is_same_file) {
-            let (other, name) = (link.open_directory()?, self.link.name.as_os_str());
+            let other = link.open_directory()?;
+            let name = self.link.name.as_os_str();
             let create = || Ok(rustix::fs::linkat(&directory, name, &other, temporary, AtFlags::empty())?);
             replace(&other, link, temporary, create)?;
         }
@@ -164,11 +165,13 @@ fn replace(directory: &File, link: &Link, temporary: &str, create: impl FnOnce()
 
 /// Copies the owner, the mode and the extended attributes, which on Linux include ACLs and security labels.
 fn copy_metadata(from: &File, to: &File) -> io::Result<()> {
-    let (metadata, created) = (from.metadata()?, to.metadata()?);
+    let metadata = from.metadata()?;
+    let created = to.metadata()?;
     if (metadata.uid(), metadata.gid()) != (created.uid(), created.gid()) {
         fchown(to, Some(metadata.uid()), Some(metadata.gid()))?;
     }
-    let (wanted, inherited) = (attributes(from)?, attributes(to)?);
+    let wanted = attributes(from)?;
+    let inherited = attributes(to)?;
     for name in inherited.keys().filter(|name| !wanted.contains_key(*name)) {
         rustix::fs::fremovexattr(to, name.as_slice())?;
     }

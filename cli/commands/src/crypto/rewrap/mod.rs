@@ -80,7 +80,9 @@ async fn copy(files: &IoArgs, binding: &AssociatedData, to: Option<&str>, contex
     let header = ciphertext.header()?;
     let Ciphertext { reader: input, size: total, is_text, .. } = ciphertext;
     let client = context.client().await?;
-    let (progress, mut written, mut buffer) = (Progress::new(total), 0, Vec::new());
+    let progress = Progress::new(total);
+    let mut written = 0;
+    let mut buffer = Vec::new();
     let advance = |bytes: u64| {
         written = bytes;
         progress.set(bytes);
@@ -100,7 +102,8 @@ async fn copy(files: &IoArgs, binding: &AssociatedData, to: Option<&str>, contex
             return Err(explain_vault_format(failure, VAULT_FORMAT).hint_for(Reason::NotFound, "chancery key list"));
         }
     };
-    let (source, destination) = (short_name(&source_key), short_name(&key));
+    let source = short_name(&source_key);
+    let destination = short_name(&key);
     let transition = match source == destination {
         true => format!("{source} v{source_version} → v{version}"),
         false => format!("{source} v{source_version} → {destination} v{version}"),

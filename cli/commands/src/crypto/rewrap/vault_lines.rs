@@ -54,15 +54,19 @@ pub(super) async fn run(
         lines_written: 0,
         view: LinesView::default(),
     };
-    let (mut input, progress) = (BufReader::new(input), Progress::new(total));
-    let (mut line, mut number, mut bytes_read) = (Vec::new(), 0, 0);
+    let mut input = BufReader::new(input);
+    let progress = Progress::new(total);
+    let mut line = Vec::new();
+    let mut number = 0;
+    let mut bytes_read = 0;
     loop {
         line.clear();
         let read = (&mut input).take(vault_text::TEXT_BYTES_MAX as u64).read_until(b'\n', &mut line).await;
         if read.map_err(|error| read_failure(files.input.as_deref(), &error))? == 0 {
             break;
         }
-        (number, bytes_read) = (number + 1, bytes_read + line.len() as u64);
+        number += 1;
+        bytes_read += line.len() as u64;
         if !line.trim_ascii().is_empty() {
             run.add(number, to_item(&line, binding).map_err(|failure| at_line(failure, number))?).await?;
         }
@@ -111,7 +115,8 @@ impl Run {
 
     /// Rewraps the pending items, and writes their lines.
     async fn send(&mut self) -> Result<(), Failure> {
-        let (items, numbers) = (std::mem::take(&mut self.request.items), std::mem::take(&mut self.line_numbers));
+        let items = std::mem::take(&mut self.request.items);
+        let numbers = std::mem::take(&mut self.line_numbers);
         self.item_bytes = 0;
         if items.is_empty() {
             return Ok(());

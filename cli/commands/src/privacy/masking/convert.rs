@@ -122,7 +122,8 @@ impl Converter {
                 Failure::new(Exit::Invalid, "the value is too long to mask: use `redact` or --redact-unmaskable"),
             ));
         }
-        let (mut views, mut remaining) = (Vec::new(), slots.as_mut_slice());
+        let mut views = Vec::new();
+        let mut remaining = slots.as_mut_slice();
         while !remaining.is_empty() {
             let length = batch_length(remaining.iter().map(|(_, value)| value.len()));
             let (batch, rest) = remaining.split_at_mut(length);
@@ -187,7 +188,8 @@ impl Converter {
                 (masking.mask(MaskRequest { name, version, tweak, values }).await?.results, None)
             }
             Conversion::Unmask { key, allow_redaction } => {
-                let (PinnedKey { name, version, tweak }, allow_redaction) = (key.clone(), *allow_redaction);
+                let PinnedKey { name, version, tweak } = key.clone();
+                let allow_redaction = *allow_redaction;
                 let response = masking.unmask(UnmaskRequest { name, version, tweak, values, allow_redaction }).await?;
                 let view = match response.view() {
                     UnmaskView::Clear => None,
@@ -197,7 +199,8 @@ impl Converter {
                 (response.results, view)
             }
             Conversion::Remask { key, source_version } => {
-                let (PinnedKey { name, version, tweak }, source_version) = (key.clone(), *source_version);
+                let PinnedKey { name, version, tweak } = key.clone();
+                let source_version = *source_version;
                 (masking.remask(RemaskRequest { name, source_version, version, tweak, values }).await?.results, None)
             }
         })

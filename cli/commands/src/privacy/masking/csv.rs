@@ -108,7 +108,9 @@ pub(super) fn write_field(value: &str, delimiter: u8, quote: bool, output: &mut 
 
 /// Returns the span of each field, including its quotes.
 fn split(row: &[u8], delimiter: u8) -> Result<Vec<Range<usize>>, String> {
-    let (mut fields, mut start, mut is_quoted) = (Vec::new(), 0, false);
+    let mut fields = Vec::new();
+    let mut start = 0;
+    let mut is_quoted = false;
     let malformed = |field: usize, problem: &str| format!("field {} {problem}", field + 1);
     for (at, byte) in row.iter().copied().enumerate() {
         let starts_with_quote = row.get(start) == Some(&b'"');

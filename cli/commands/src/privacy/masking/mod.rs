@@ -156,8 +156,10 @@ pub(crate) async fn unmask(args: UnmaskArgs, context: &Context) -> Result<(), Fa
 
 /// Converts a masked data set to other versions of its keys.
 pub(crate) async fn remask(args: RemaskArgs, context: &Context) -> Result<(), Failure> {
-    let (old, new) = (load_rules(&args.rules, context)?, load_rules(&args.to_rules, context)?);
-    let (conversions, syntax) = (convert::plan_remask(&old, &new)?, args.data.syntax(context)?);
+    let old = load_rules(&args.rules, context)?;
+    let new = load_rules(&args.to_rules, context)?;
+    let conversions = convert::plan_remask(&old, &new)?;
+    let syntax = args.data.syntax(context)?;
     until_sigterm(convert_all("remasked", &new, conversions, &args.data, syntax, context.client().await?, context))
         .await
 }
@@ -200,7 +202,8 @@ impl DataArgs {
 
 impl Show for Summary {
     fn text(&self) -> String {
-        let (values, rows) = (counted(self.values, "value"), counted(self.rows, "row"));
+        let values = counted(self.values, "value");
+        let rows = counted(self.rows, "row");
         let mut lines = vec![format!("{} {values} in {rows}", self.verb)];
         if !self.unchanged_columns.is_empty() {
             let cause = if self.verb == "unmasked" { "they are one-way" } else { "their rules are the same" };
@@ -212,7 +215,8 @@ impl Show for Summary {
             lines.push(format!("policy allowed only the {views} view of `{}`", printable(column)));
         }
         for (column, count) in &self.unmaskable {
-            let (values, column) = (counted(*count, "unmaskable value"), printable(column));
+            let values = counted(*count, "unmaskable value");
+            let column = printable(column);
             lines.push(format!("`{column}` has **** in place of {values}"));
         }
         lines.join("\n")
@@ -243,7 +247,8 @@ async fn convert_all(
     let reader = Reader::new(input, syntax, rules)?.with_null_marker(data.null_marker.as_deref());
     let columns = rules.columns.keys().cloned().zip(conversions).collect();
     let converter = Converter { client, syntax, columns, redact_unmaskable: data.redact_unmaskable };
-    let (mut output, progress) = (Output::create(data.files.output.as_deref())?, Progress::new(total));
+    let mut output = Output::create(data.files.output.as_deref())?;
+    let progress = Progress::new(total);
     let kept = converter.columns.iter().filter(|(_, conversion)| *conversion == Conversion::Keep);
     let unchanged_columns = kept.map(|(column, _)| column.clone()).collect();
     let mut summary = Summary { verb, unchanged_columns, ..Summary::default() };

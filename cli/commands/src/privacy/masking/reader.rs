@@ -88,7 +88,8 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
 
     /// Returns the next rows, or none at the end of the input. The last call checks that every rule was used.
     pub(crate) async fn next_chunk(&mut self) -> Result<Vec<Row>, Failure> {
-        let (mut rows, mut size) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut size = 0;
         while !self.is_at_end && rows.len() < MASKING_VALUES_MAX && size < CHUNK_BYTES {
             let bytes = self.read_row().await?;
             if bytes.is_empty() {
@@ -104,7 +105,8 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
 
     /// Reads up to a line ending that is not within a quoted CSV field.
     async fn read_row(&mut self) -> Result<Vec<u8>, Failure> {
-        let (mut bytes, mut is_quoted) = (Vec::new(), false);
+        let mut bytes = Vec::new();
+        let mut is_quoted = false;
         loop {
             let start = bytes.len();
             let mut limited = (&mut self.input).take((ROW_BYTES_MAX + 1 - start) as u64);

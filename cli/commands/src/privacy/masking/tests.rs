@@ -54,7 +54,8 @@ fn only_selected_values_change() {
 
 #[tokio::test]
 async fn null_marker_is_kept_and_a_result_never_looks_like_it() {
-    let (rules, mut output) = (rules(CARD).expect("valid rules"), Vec::new());
+    let rules = rules(CARD).expect("valid rules");
+    let mut output = Vec::new();
     let reader = Reader::new(&b"card\n\\N\n\"\\N\"\n1\n"[..], CSV, &rules).expect("valid rules");
     for mut row in reader.with_null_marker(Some("\\N")).next_chunk().await.expect("parses") {
         for cell in &mut row.cells {
@@ -67,7 +68,8 @@ async fn null_marker_is_kept_and_a_result_never_looks_like_it() {
 
 #[test]
 fn bad_input_is_located_but_not_quoted() {
-    let (long, deep) = ("4111".repeat(ROW_BYTES_MAX), format!("{{\"card\":{}4111{}}}", "[".repeat(99), "]".repeat(99)));
+    let long = "4111".repeat(ROW_BYTES_MAX);
+    let deep = format!("{{\"card\":{}4111{}}}", "[".repeat(99), "]".repeat(99));
     let cases: &[(Syntax, &str, &[u8], &str)] = &[
         (CSV, CARD, b"", "needs a header"),
         (CSV, CARD, b"1,4111\n", "row 1: the column `card` is not in the header"),

@@ -41,7 +41,8 @@ pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Fai
     let binding = args.binding.to_binding(context.namespace().clone())?;
     let input = args.files.read_up_to(UNARY_PLAINTEXT_BYTES_MAX + 1);
     let (subject_id, plaintext) = args.read(UNARY_PLAINTEXT_BYTES_MAX, input).await?;
-    let (bytes, pairs) = (plaintext.len(), EncryptionContextArgs::wire_context(&binding));
+    let bytes = plaintext.len();
+    let pairs = EncryptionContextArgs::wire_context(&binding);
     let item = SubjectPlaintext { subject_id, plaintext, context: pairs, additional_authenticated_data: binding.aad };
     let request = EncryptForSubjectRequest { parent: context.parent(), items: vec![item] };
     let result = only(context.client().await?.subjects().encrypt(request).await?.results)?;
@@ -54,7 +55,8 @@ pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Fai
 
 /// Runs `privacy subject decrypt`.
 pub(super) async fn decrypt(args: DecryptArgs, context: &Context) -> Result<(), Failure> {
-    let (recipient, args) = (args.recipient.load()?, args.data);
+    let recipient = args.recipient.load()?;
+    let args = args.data;
     let binding = args.binding.to_binding(context.namespace().clone())?;
     let (subject_id, ciphertext) =
         args.read(UNARY_BYTES_MAX, read_bytes_or_base64(&args.files, UNARY_BYTES_MAX)).await?;
@@ -87,7 +89,8 @@ impl DataArgs {
         if self.id.reads_stdin() && self.files.input.is_none() {
             return Err(Failure::new(Exit::Usage, "the ID and the data cannot both come from stdin").hint("--in FILE"));
         }
-        let (id, input) = (self.id.read_one()?, input.await?);
+        let id = self.id.read_one()?;
+        let input = input.await?;
         if input.len() > max_bytes {
             let hint = "encrypt larger data with a random key of your own, and encrypt that key for the subject";
             return Err(Failure::new(Exit::Invalid, "a subject's key encrypts at most 64 KiB at a time").hint(hint));

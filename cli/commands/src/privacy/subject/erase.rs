@@ -101,7 +101,8 @@ pub(super) async fn erase(args: EraseArgs, context: &Context) -> Result<(), Fail
 
 /// Runs `privacy subject receipt`.
 pub(super) async fn receipt(args: ReceiptArgs, context: &Context) -> Result<(), Failure> {
-    let (ids, subjects) = (args.read_ids()?, context.client().await?.subjects());
+    let ids = args.read_ids()?;
+    let subjects = context.client().await?.subjects();
     let found = lookup(&subjects, context.parent(), &ids).await?;
     args.deliver(&subjects, ids.into_iter().zip(found), context).await
 }
@@ -136,7 +137,9 @@ impl ReceiptArgs {
         erased: impl Iterator<Item = (String, Subject)>,
         context: &Context,
     ) -> Result<(), Failure> {
-        let (started, mut issued, mut text) = (Instant::now(), Vec::new(), Vec::new());
+        let started = Instant::now();
+        let mut issued = Vec::new();
+        let mut text = Vec::new();
         for (subject_id, Subject { name, .. }) in erased {
             let request = GetErasureReceiptRequest { name: name.clone(), subject_id };
             let receipt = loop {
@@ -166,7 +169,8 @@ impl ReceiptArgs {
 }
 
 fn confirm(count: usize, context: &Context) -> Result<(), Failure> {
-    let (subjects, namespace) = (counted(count as u64, "subject"), context.namespace());
+    let subjects = counted(count as u64, "subject");
+    let namespace = context.namespace();
     note(&format!("Erase {subjects} in namespace `{namespace}`? This cannot be undone. Type `yes` to continue:"));
     let mut answer = String::new();
     match std::io::stdin().read_line(&mut answer) {

@@ -72,7 +72,8 @@ pub(crate) async fn run(command: SubjectCommand, context: &Context) -> Result<()
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
-    let (ids, subjects) = (args.ids.read()?, context.client().await?.subjects());
+    let ids = args.ids.read()?;
+    let subjects = context.client().await?.subjects();
     let mut created = Vec::new();
     for batch in ids.chunks(BATCH_ITEMS_MAX) {
         let request = CreateSubjectsRequest {
@@ -107,7 +108,8 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn purge(context: &Context) -> Result<(), Failure> {
-    let (subjects, mut purged) = (context.client().await?.subjects(), 0);
+    let subjects = context.client().await?.subjects();
+    let mut purged = 0;
     loop {
         let request =
             PurgeSubjectsRequest { parent: context.parent(), validate_only: context.dry_run(), ..Default::default() };

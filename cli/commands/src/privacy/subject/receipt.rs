@@ -62,7 +62,8 @@ fn to_json(receipt: &Receipt, id_checked: bool) -> Value {
 }
 
 fn to_text(receipt: &Receipt, id_checked: bool) -> String {
-    let (created, erased) = (receipt.created.time.to_rfc3339(), receipt.erased.time.to_rfc3339());
+    let created = receipt.created.time.to_rfc3339();
+    let erased = receipt.erased.time.to_rfc3339();
     let id = if id_checked { "is for this subject ID" } else { "was not checked against a subject ID" };
     let mut lines = vec![
         format!("the receipt is valid, and {id}"),

@@ -68,7 +68,8 @@ impl Outcome {
 
 /// Returns the failure that sets the exit code, if any.
 fn verdict(results: &[CheckResult], strict: bool) -> Result<(), Failure> {
-    let (failed, not_assessed) = (Outcome::Fail.count(results), Outcome::NotAssessed.count(results));
+    let failed = Outcome::Fail.count(results);
+    let not_assessed = Outcome::NotAssessed.count(results);
     if failed > 0 {
         let hint = "apply the fixes, or accept a failure with `chancery security compliance exception create`";
         Err(Failure::new(Exit::Noncompliant, format!("{} failed", counted(failed, "check"))).hint(hint))

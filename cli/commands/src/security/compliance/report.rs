@@ -44,7 +44,8 @@ pub(super) async fn run(args: ReportArgs, context: &Context) -> Result<(), Failu
 /// Writes the report's files to `dir`, and returns the public key that the node sent with the manifest.
 async fn download(client: &Client, framework: String, dir: &Path) -> Result<NoteVerifier, Failure> {
     let mut stream = client.compliance().generate_report(GenerateComplianceReportRequest { framework }).await?;
-    let (progress, mut bytes) = (Progress::new(None), 0_u64);
+    let progress = Progress::new(None);
+    let mut bytes = 0_u64;
     while let Some(chunk) = stream.next().await? {
         append(dir, &chunk.file, &chunk.data)?;
         bytes = bytes.saturating_add(chunk.data.len() as u64);

@@ -34,9 +34,12 @@ pub(super) fn print_report(
     key: &NoteVerifier,
     context: &Context,
 ) -> Result<(), Failure> {
-    let (dir, cluster, time) = (dir.display().to_string(), manifest.cluster.to_string(), manifest.time.to_rfc3339());
+    let dir = dir.display().to_string();
+    let cluster = manifest.cluster.to_string();
+    let time = manifest.time.to_rfc3339();
     let files = manifest.files().map(|(name, digest)| json!({ "name": name, "sha256": hex::encode(digest) }));
-    let (key, files) = (key.to_string(), files.collect::<Vec<_>>());
+    let key = key.to_string();
+    let files = files.collect::<Vec<_>>();
     let view = json!({ "dir": dir, "cluster": cluster, "assess_time": time, "public_key": key, "files": files });
     context.print_as(&view, &format!("{verb} {dir}: {}\ncluster {cluster}, assessed at {time}", FILE_NAMES.join(", ")))
 }
@@ -87,7 +90,9 @@ fn open_manifest(note: &str, key: &NoteVerifier) -> Result<Manifest, String> {
 }
 
 fn hash_file(path: &Path) -> io::Result<[u8; 32]> {
-    let (mut file, mut hash, mut buffer) = (File::open(path)?, Sha256::new(), vec![0; 64 * 1_024]);
+    let mut file = File::open(path)?;
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0; 64 * 1_024];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(hash.finish()),

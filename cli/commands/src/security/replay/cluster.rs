@@ -111,7 +111,8 @@ impl LogReader {
 
 /// Returns the index of a log's first record at or after `since`, or that of a gap which may have held it.
 async fn find_start(client: &Client, head: &Head, gaps: &[Gap], since: Time) -> Result<u64, Failure> {
-    let (mut low, mut high) = (0, head.size);
+    let mut low = 0;
+    let mut high = head.size;
     while low < high {
         let middle = low.midpoint(high);
         let index = skip_gaps(gaps, head.log, middle);
@@ -154,7 +155,9 @@ async fn fetch_cluster(client: &Client) -> Result<SimulatedCluster, Failure> {
 fn parse_window(window: wire::Window) -> Result<(WindowName, Window), Failure> {
     let kind = parse_name(&window.kind, |kind| WindowKind::parse(kind).ok_or("unknown kind of window"))?;
     let rules = window.rules.iter().map(|rule| parse_name(rule, RuleName::parse)).collect::<Result<_, _>>()?;
-    let (name, subject, reason) = (parse_name(&window.name, WindowName::parse)?, window.subject, window.reason);
+    let name = parse_name(&window.name, WindowName::parse)?;
+    let subject = window.subject;
+    let reason = window.reason;
     Ok((name, Window { kind, subject, rules, start: time(window.start_time), end: time(window.end_time), reason }))
 }
 

@@ -47,7 +47,8 @@ struct Setup {
 }
 
 pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), Failure> {
-    let (rules, client) = (read_rules(&args.rules)?, context.client().await?);
+    let rules = read_rules(&args.rules)?;
+    let client = context.client().await?;
     let mut setup = cluster::fetch_setup(&client).await?;
     setup.config.rules.extend(rules.into_iter().map(|rule| (rule.name, rule.text)));
     setup.config.learning_period = args.learning_period.unwrap_or(setup.config.learning_period);

@@ -161,9 +161,12 @@ impl Show for ReplayView {
         let mut findings = Table::new(["FINDING", "FIRST EVENT", "SEVERITY", "RULE", "SUMMARY"]);
         let mut contained = Table::new(["FINDING", "SUBJECT", "RULE", "FROM", "UNTIL", "CALLS", "STEPS"]);
         let mut skipped = Table::new(["FINDING", "SUBJECT", "RULE", "TIME", "SAFEGUARD"]);
-        let (mut subjects, mut has_skipped) = (BTreeSet::new(), false);
+        let mut subjects = BTreeSet::new();
+        let mut has_skipped = false;
         for finding in &self.findings {
-            let (number, subject, rule) = (finding.number.to_string(), finding.subject.clone(), finding.rule_text());
+            let number = finding.number.to_string();
+            let subject = finding.subject.clone();
+            let rule = finding.rule_text();
             findings.row([
                 number.clone(),
                 finding.first_event_time.clone(),
@@ -191,7 +194,8 @@ impl Show for ReplayView {
         };
         let period = self.first_event_time.as_ref().zip(self.last_event_time.as_ref());
         let period = period.map(|(first, last)| format!(" from {first} to {last}")).unwrap_or_default();
-        let (found, events) = (counted(self.findings.len() as u64, "finding"), counted(self.event_count, "event"));
+        let found = counted(self.findings.len() as u64, "finding");
+        let events = counted(self.event_count, "event");
         let parts = [
             (!self.findings.is_empty()).then(|| findings.text()),
             Some(format!("{found} in {events}{period}")),
@@ -212,7 +216,8 @@ mod tests {
 
     #[test]
     fn report_shows_each_containment_and_each_safeguard() {
-        let (canary, job) = ("namespaces/pay/keys/backup", "spiffe://td/ns/pay/job");
+        let canary = "namespaces/pay/keys/backup";
+        let job = "spiffe://td/ns/pay/job";
         let config = Config { canaries: [(canary.to_owned(), types::Time::EPOCH)].into(), ..Config::default() };
         let break_glass_admins = [OperatorName::parse("root").unwrap()].into();
         let collector = Collector::new(SimulatedCluster { break_glass_admins, ..SimulatedCluster::default() }, None);

@@ -134,7 +134,8 @@ impl MappedEntry {
     pub fn plan(&self, current: Option<Entry>) -> Result<Option<EntryWrite>, String> {
         let mut entry = Entry::clone(&self.entry);
         let Some(current) = current else {
-            let (parent, entry_id) = (format!("namespaces/{}", self.namespace), self.name.clone());
+            let parent = format!("namespaces/{}", self.namespace);
+            let entry_id = self.name.clone();
             let request = CreateEntryRequest { parent, entry_id, entry: Some(entry), ..Default::default() };
             return Ok(Some(EntryWrite::Create(Box::new(request))));
         };
@@ -223,7 +224,8 @@ pub fn map(entries: &[SpireEntry], destination: &Destination) -> Vec<Item> {
                            SPIRE gives it: delete the newer one";
             mapped.warnings.push(warning.to_owned());
         }
-        let (spiffe_id, parent_id) = (entry.spiffe_id.to_string(), entry.parent_id.to_string());
+        let spiffe_id = entry.spiffe_id.to_string();
+        let parent_id = entry.parent_id.to_string();
         Item { spire_id: entry.id.clone(), spiffe_id, parent_id, mapping }
     };
     entries.iter().map(item).collect()
@@ -263,7 +265,8 @@ fn map_alias(entry: &SpireEntry, destination: &Destination) -> Mapping {
 }
 
 fn map_workload(entry: &SpireEntry, name: String, destination: &Destination) -> Mapping {
-    let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut warnings = Vec::new();
     let namespace = owner(entry, destination).map_err(|problem| problems.push(problem)).ok();
     let parent_id = entry.parent_id.to_string();
     let group = destination.groups.get(&parent_id);

@@ -124,7 +124,9 @@ impl AuditLog {
                 }
                 None => None,
             });
-            let (method, body, skip_validation) = (method.to_owned(), body.to_string(), !hashed.is_empty());
+            let method = method.to_owned();
+            let body = body.to_string();
+            let skip_validation = !hashed.is_empty();
             let request = VaultRequest { principal: String::new(), method, path, body, wrapped, skip_validation };
             RequestGroup { caller, engine, request, hashed, is_too_large, count }
         };
@@ -135,7 +137,8 @@ impl AuditLog {
         self.responses += 1;
         let namespace = text(entry, "/request/namespace/path");
         let relative = |pointer| text(entry, pointer).strip_prefix(namespace).unwrap_or(text(entry, pointer));
-        let (path, mount) = (relative("/request/path").trim_end_matches('/'), relative("/request/mount_point"));
+        let path = relative("/request/path").trim_end_matches('/');
+        let mount = relative("/request/mount_point");
         let status = entry.pointer("/response/data/http_status_code").and_then(Value::as_u64);
         if !text(entry, "/error").is_empty() || entry.pointer("/response/data/error").is_some() || status >= Some(400) {
             return;
@@ -183,7 +186,8 @@ impl AuditLog {
         let wrapped = entry.pointer("/request/wrap_ttl").is_some();
         let data = entry.pointer("/request/data").and_then(Value::as_object).filter(|_| !is_other_engine);
         for caller in callers {
-            let (engine, path) = (engine.to_owned(), path.clone());
+            let engine = engine.to_owned();
+            let path = path.clone();
             self.count(&GroupKey { caller, engine, method, path, wrapped, body: String::new() }, data);
         }
     }
@@ -248,7 +252,8 @@ impl AuditLog {
         if name == "root" {
             return vec!["token"];
         }
-        let (mut with_role, mut others) = (Vec::new(), Vec::new());
+        let mut with_role = Vec::new();
+        let mut others = Vec::new();
         for (mount, roles) in &self.auth_mounts {
             if format!("{name}-").starts_with(&format!("{mount}/").replace('/', "-")) {
                 let has_role = roles.as_ref().is_none_or(|roles| roles.iter().any(|it| it.eq_ignore_ascii_case(role)));

@@ -166,7 +166,8 @@ impl Entry<'_> {
                 (private, CheckValue::from_public_key(&public)?)
             }
             None => {
-                let (secret, lengths) = (decode(self.key?)?, algorithm.secret_lengths()?);
+                let secret = decode(self.key?)?;
+                let lengths = algorithm.secret_lengths()?;
                 let check_value = CheckValue::from_secret(algorithm, secret.expose());
                 let check_value = check_value.filter(|_| lengths.contains(&secret.len()))?;
                 (secret, check_value)
@@ -235,7 +236,8 @@ fn decode(base64: &str) -> Option<SecretBytes> {
 /// Turns long integers into strings, because serde_json would round them.
 fn quote_big_numbers(json: &[u8]) -> SecretBytes {
     let mut quoted = SecretBytes::with_capacity(json.len() + json.len() / 8);
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     for run in json.chunk_by(|left, right| left.is_ascii_digit() && right.is_ascii_digit()) {
         let quote: &[u8] = if !is_in_string && run.len() > SMALL_NUMBER_DIGITS_MAX { b"\"" } else { b"" };
         for part in [quote, run, quote] {
@@ -259,7 +261,8 @@ fn to_big_endian(digits: &str, width: usize) -> Option<Zeroizing<Vec<u8>>> {
         let mut carry = digit.to_digit(10)?;
         for byte in bytes.iter_mut() {
             carry += u32::from(*byte) * 10;
-            (*byte, carry) = (carry as u8, carry >> 8);
+            *byte = carry as u8;
+            carry >>= 8;
         }
         if carry > 0 {
             bytes.push(carry as u8);

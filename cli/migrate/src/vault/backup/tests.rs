@@ -25,7 +25,8 @@ fn parse_edited(name: &str, from: &str, to: &str) -> Result<Backup, String> {
 fn versions_match_what_vault_exports() {
     assert_eq!(BACKUPS.lines().count(), 14);
     for name in BACKUPS.lines().map(|line| line.split('"').nth(5).expect("name")) {
-        let ((json, algorithm), rows) = (recorded(name), exports(name));
+        let (json, algorithm) = recorded(name);
+        let rows = exports(name);
         let backup = Backup::parse(json.as_bytes(), algorithm).unwrap_or_else(|error| panic!("{name}: {error}"));
         let derivation = if ["derived", "convergent"].contains(&name) { name } else { "" };
         assert_eq!((backup.derivation.as_str(), backup.versions.len()), (derivation, rows.len()), "{name}");

@@ -54,7 +54,8 @@ pub(crate) async fn map_items<T, U>(
     items: ItemResults<T>,
     mut operation: impl FnMut(T) -> Result<U, Refusal>,
 ) -> ItemResults<U> {
-    let (mut results, mut last_yield) = (Vec::with_capacity(items.len()), (items.len() > 1).then(Instant::now));
+    let mut results = Vec::with_capacity(items.len());
+    let mut last_yield = (items.len() > 1).then(Instant::now);
     for item in items {
         if last_yield.is_some_and(|last_yield| last_yield.elapsed() > YIELD_INTERVAL) {
             tokio::task::yield_now().await;

@@ -149,11 +149,12 @@ async fn encrypt_items<'a>(
     let (current, items) =
         consume_per_item(context, key_use, items, |item: &PlaintextItem| item.plaintext.len()).await?;
     let encrypted = {
-        let (mut materials, mut pseudonyms) =
-            (MaterialCache::new(&current, key_use.key), ContextPseudonyms::new(&current));
+        let mut materials = MaterialCache::new(&current, key_use.key);
+        let mut pseudonyms = ContextPseudonyms::new(&current);
         let mut cipher = UnaryCipher::default();
         let (salts, nonces) = if vault_key.is_some() { (0, items.len()) } else { (items.len(), 0) };
-        let (mut next_salt, mut next_nonce) = (entropy::arrays(salts), entropy::arrays(nonces));
+        let mut next_salt = entropy::arrays(salts);
+        let mut next_nonce = entropy::arrays(nonces);
         let encrypt_one = |(version, item): (u32, PlaintextItem)| {
             let PlaintextItem { plaintext, associated_data, source_version, source_pseudonym } = item;
             let material = materials.get(version)?;
@@ -286,7 +287,8 @@ async fn decrypt_items<T: Send + 'static>(
     key: (&NamespaceName, &KeyName),
     items: ItemResults<CiphertextItem<T>>,
 ) -> Result<ItemResults<(u32, (SecretBytes, AssociatedData, T))>, Refusal> {
-    let (row, mut materials) = (find_key(&context.state, key.0, key.1)?, MaterialCache::new(context, key));
+    let row = find_key(&context.state, key.0, key.1)?;
+    let mut materials = MaterialCache::new(context, key);
     if !row.algorithm.is_vault() {
         let mut cipher = UnaryCipher::default();
         let decrypt = |(ciphertext, associated_data, kept): CiphertextItem<T>| {
@@ -340,7 +342,8 @@ async fn decrypt(
         ))
     };
     let plaintexts = decrypt_items(context, (ns, key), map_items(items, check).await).await?;
-    let (mut pseudonyms, name) = (ContextPseudonyms::new(context), kms::key_name(ns, key));
+    let mut pseudonyms = ContextPseudonyms::new(context);
+    let name = kms::key_name(ns, key);
     let to_output = |(version, (plaintext, associated_data, fingerprint))| {
         let (plaintext, ciphertext_for_recipient) = recipient.deliver(plaintext)?;
         let response = wire::DecryptResponse {
@@ -406,8 +409,8 @@ async fn re_encrypt(
     let (current, mut encrypted) = encrypt_items(context, key_use, items).await?;
     if current.state.index() != context.state.index() {
         reauthorize(&current, context.target, (ns, source))?;
-        let (before, key) =
-            (find_key(&context.state, &to_ns, &to_key)?.primary, find_key(&current.state, &to_ns, &to_key)?);
+        let before = find_key(&context.state, &to_ns, &to_key)?.primary;
+        let key = find_key(&current.state, &to_ns, &to_key)?;
         // The request was authorized and charged for the primary version that the key had then.
         if version.is_none() && may_expose(&current.state, key, before, key.primary) {
             return Err(Refusal::new(Reason::Conflict, "the key was rotated during the request: try again"));
@@ -420,7 +423,8 @@ async fn re_encrypt(
         };
         encrypted = encrypted.into_iter().map(|item| item.and_then(recheck_source)).collect();
     }
-    let (key, source_key) = (kms::key_name(&to_ns, &to_key), kms::key_name(ns, source));
+    let key = kms::key_name(&to_ns, &to_key);
+    let source_key = kms::key_name(ns, source);
     let mut shared_detail = Detail::new().text("to", &key);
     if context.caller.authorization.includes(Action::Decrypt) {
         shared_detail = shared_detail.count("discloses", 1);
@@ -632,7 +636,8 @@ impl Query<KmsFeature> for wire::GenerateDataKeyRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GenerateDataKeyResponse, Detail), Refusal> {
         self.verify_checksums()?;
-        let (encryption_context, additional_authenticated_data) = (self.context, self.additional_authenticated_data);
+        let encryption_context = self.context;
+        let additional_authenticated_data = self.additional_authenticated_data;
         let item =
             wire::DataKeyItem { context: encryption_context, additional_authenticated_data, ..Default::default() };
         let options = DataKeyOptions {
@@ -753,7 +758,8 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
     }
 
     fn budget_items(&self, state: &StateView, target: &Target) -> u64 {
-        let (destination, items) = ((self.destination_name.as_str(), self.destination_version), [conversion!(self)]);
+        let destination = (self.destination_name.as_str(), self.destination_version);
+        let items = [conversion!(self)];
         disclosed_items(state, target, destination, &items).1.len() as u64
     }
 
@@ -785,7 +791,8 @@ batch! {
         disclosed_items(state, target, (&batch.destination_name, batch.destination_version), &items).1.len() as u64
     },
     lacks |batch, state| {
-        let (source, version) = (Target::resolve_key(state, &batch.name), batch.destination_version);
+        let source = Target::resolve_key(state, &batch.name);
+        let version = batch.destination_version;
         is_key_missing(state, &batch.name)
             || source.is_ok_and(|source| is_destination_missing(state, &source, &batch.destination_name, version))
             || batch.items.iter().any(|item| is_named_version_missing(state, &batch.name, &item.ciphertext))

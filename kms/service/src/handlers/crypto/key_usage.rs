@@ -82,7 +82,9 @@ async fn consume_prefix<'a>(
     sizes: &[usize],
 ) -> (QueryContext<'a>, Vec<u32>, Option<Refusal>) {
     let mut current = QueryContext { state: context.state.clone(), ..*context };
-    let (mut versions, mut shortfall, mut chunk_len) = (Vec::with_capacity(sizes.len()), None, sizes.len());
+    let mut versions = Vec::with_capacity(sizes.len());
+    let mut shortfall = None;
+    let mut chunk_len = sizes.len();
     while chunk_len > 0 && versions.len() < sizes.len() {
         let remaining = sizes.get(versions.len()..).unwrap_or_default();
         let chunk = remaining.get(..chunk_len).unwrap_or(remaining);

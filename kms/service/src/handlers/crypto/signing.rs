@@ -130,7 +130,8 @@ pub(crate) async fn run_key_operation<I: Send + 'static, T: Send + 'static>(
     operation: fn(&KeyMaterial, I) -> Result<T, Refusal>,
 ) -> Result<ItemResults<(u32, T)>, Refusal> {
     let key_row = find_key(&context.state, ns, key)?;
-    let (algorithm, usage_revision) = (key_row.algorithm, key_row.usage_revision);
+    let algorithm = key_row.algorithm;
+    let usage_revision = key_row.usage_revision;
     let mut materials = MaterialCache::new(context, (ns, key));
     let is_decrypt = matches!(action, Action::AsymmetricDecrypt | Action::BatchAsymmetricDecrypt);
     if !algorithm.is_slow_to_use() {
@@ -274,7 +275,8 @@ async fn sign(
     let (ns, key) = context.target.key()?;
     check_version_exists(context, (&ns, &key), version)?;
     let row = find_key(&context.state, &ns, &key)?;
-    let (algorithm, id) = (row.algorithm, row.id);
+    let algorithm = row.algorithm;
+    let id = row.id;
     // Validate first, so that rejected items do not count toward usage limits. `kms` rejects a key with the wrong
     // purpose.
     let check = |item: wire::SignItem| {
@@ -295,7 +297,8 @@ async fn sign(
         Ok((input_hmac, format.encode(material.algorithm(), signature)?, public.unwrap_or_default()))
     };
     let signatures = run_key_operation(&current, action, (&ns, &key), items, operation).await?;
-    let (key, algorithm) = (kms::key_name(&ns, &key), kms::algorithm_to_wire(algorithm).into());
+    let key = kms::key_name(&ns, &key);
+    let algorithm = kms::algorithm_to_wire(algorithm).into();
     let to_output = |(version, (input_hmac, signature, derived_public_key))| ItemOutput {
         response: wire::SignResponse {
             signature,
@@ -366,7 +369,8 @@ async fn generate_macs(
     let items = map_items(items, check).await;
     let key_use = KeyUse { action, target: context.target, key: (&ns, &key), version: optional_version(version) };
     let (current, items) = consume_per_item(context, key_use, items, |(message, _)| message.len()).await?;
-    let (mut materials, name) = (MaterialCache::new(&current, (&ns, &key)), kms::key_name(&ns, &key));
+    let mut materials = MaterialCache::new(&current, (&ns, &key));
+    let name = kms::key_name(&ns, &key);
     let operation = |(version, (message, hash)): (u32, (SecretBytes, Option<AnyHash>))| {
         let material = materials.get(version)?;
         let mac = ::kms::generate_mac(&material, hash, message.expose())?;

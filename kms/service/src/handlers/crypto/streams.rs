@@ -158,7 +158,8 @@ impl StreamSession {
     /// This runs before each message is sent, so no output leaves the node after a disable has been acknowledged.
     fn recheck_access(&self) -> Result<(), Refusal> {
         self.unsealed.lease.check(ClockReading::now())?;
-        let (context, (ns, key)) = (self.query_context(self.unsealed.state()), &self.key);
+        let context = self.query_context(self.unsealed.state());
+        let (ns, key) = &self.key;
         reauthorize(&context, &self.target, (ns, key))?;
         require_version(&context, ns, key, self.version).map(drop)
     }
@@ -346,10 +347,12 @@ impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::EncryptStreamReque
         let permit =
             context.node.local::<OpenStreams>().0.try_acquire_as(&context.caller.principal, &context.tenant())?;
         let (current, version) = consume_exact(context, key_use, Usage { uses: 1, bytes: 0 }).await?;
-        let (material, mut header) = (material(&current, &ns, &key, version)?, Vec::with_capacity(HEADER_BYTES));
+        let material = material(&current, &ns, &key, version)?;
+        let mut header = Vec::with_capacity(HEADER_BYTES);
         let encryptor =
             StreamEncryptor::new(&material, &associated_data.binding()?, crypto::entropy::array(), &mut header)?;
-        let ((responses, response_rx), (finished, finished_rx)) = (mpsc::channel(1), oneshot::channel());
+        let (responses, response_rx) = mpsc::channel(1);
+        let (finished, finished_rx) = oneshot::channel();
         let to_response =
             Box::new(move |ciphertext| wire::EncryptStreamResponse { ciphertext, version, ciphertext_crc32c: None });
         let session = StreamSession::new(&current, permit, Self::ACTION, version)?;
@@ -390,12 +393,14 @@ impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::DecryptStreamReque
         let key = ciphertext_key_name(&context.state, &ns, &first.ciphertext, CiphertextKind::Stream)?;
         let Ciphertext { header, body } = Ciphertext::parse(&first.ciphertext)?;
         let associated_data = AssociatedData::new(&ns, start.context, start.additional_authenticated_data)?;
-        let (version, name) = (header.version, kms::key_name(&ns, &key));
+        let version = header.version;
+        let name = kms::key_name(&ns, &key);
         let binding = associated_data.binding()?;
         let mut materials = MaterialCache::new(context, (&ns, &key));
         let material = materials.get_for_input(version, |material| material.matches_commitment(&binding, &header))?;
         let decryptor = StreamDecryptor::new(&material, &binding, &header)?;
-        let ((responses, response_rx), (finished, finished_rx)) = (mpsc::channel(1), oneshot::channel());
+        let (responses, response_rx) = mpsc::channel(1);
+        let (finished, finished_rx) = oneshot::channel();
         let to_response = Box::new(move |plaintext| wire::DecryptStreamResponse {
             plaintext,
             key: name.clone(),

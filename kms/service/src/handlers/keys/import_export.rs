@@ -77,7 +77,8 @@ impl Mutation<KmsFeature> for wire::ImportKeyRequest {
         let namespace = resource_name::namespace(&key.parent)?;
         check_imported(context, &namespace, self.material.as_ref())?;
         let Some(versions) = context.prepared.get::<Vec<CheckedVersion>>() else { return key.command(context) };
-        let (id, algorithm) = (KeyId(crypto::entropy::array()), kms::parse_algorithm(key.algorithm)?);
+        let id = KeyId(crypto::entropy::array());
+        let algorithm = kms::parse_algorithm(key.algorithm)?;
         Ok(Command::Key(KeyCommand::Import {
             name: KeyName::parse(&key.key_id).map_err(resource_name::invalid_name)?,
             id,
@@ -129,7 +130,8 @@ impl Mutation<KmsFeature> for wire::ImportKeyVersionRequest {
             let versions = wrap_versions(context, &namespace, key.id, key.algorithm, versions)?;
             return Ok(Command::Key(KeyCommand::ImportVersions { namespace, name, versions }));
         }
-        let (cause, material) = (::kms::RotationCause::Operator, prepared_material(&context.prepared));
+        let cause = ::kms::RotationCause::Operator;
+        let material = prepared_material(&context.prepared);
         let command = next_version_command(context.state, context.keyring, (&namespace, &name), cause, material)?;
         Ok(if self.pre_active { into_pre_active(command) } else { command })
     }
@@ -244,7 +246,8 @@ fn check_wrapping_key(state: &State, namespace: &NamespaceName, imported: &wire:
             "the wrapping key is in another namespace: use a wrapping key in the same namespace as the imported key",
         ));
     }
-    let (key, number) = (find_key(state, &ns, &name)?, imported.wrapping_version);
+    let key = find_key(state, &ns, &name)?;
+    let number = imported.wrapping_version;
     if number == 0 {
         return Err(Refusal::invalid(
             "`wrapping_version` is missing: specify the version whose public key wrapped the material",
@@ -263,7 +266,8 @@ impl CustomRequest<KmsFeature> for wire::ExportKeyVersionRequest {
         node: &Arc<Node>,
         context: RequestContext,
     ) -> Result<Response<wire::ExportKeyVersionResponse>, Refusal> {
-        let (action, change) = (Action::ExportKeyVersion, encode_for_approval(self.clone()));
+        let action = Action::ExportKeyVersion;
+        let change = encode_for_approval(self.clone());
         let credentials = context.credentials.clone();
         match query::serve(node, context, self).await {
             Err(refusal) => Err(approval::request_key_use_approval(node, &credentials, action, change, refusal).await),
@@ -290,7 +294,8 @@ impl Query<KmsFeature> for wire::ExportKeyVersionRequest {
         let current = QueryContext { state: context.unsealed.state(), ..*context };
         reauthorize(&current, context.target, (&ns, &key))?;
         let (row, version) = check_exportable_version(&current, (&ns, &key), self.version)?;
-        let (id, algorithm) = (row.id, row.algorithm);
+        let id = row.id;
+        let algorithm = row.algorithm;
         let detail = Detail::new().count("version", u64::from(version));
         let detail = match approval {
             Some(approval) => detail.text("approval", &approval),
@@ -323,7 +328,8 @@ impl Mutation<KmsFeature> for wire::ExportKeyVersionRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (principal, now) = (&context.caller.principal, effective_time(context.state));
+        let principal = &context.caller.principal;
+        let now = effective_time(context.state);
         let approval = context.state.check_change_approved(principal, &change_digest(self), now)?;
         let approval = approval.ok_or_else(|| {
             Refusal::new(Reason::Conflict, "approval rules were turned off during the export: try again")

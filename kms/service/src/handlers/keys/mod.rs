@@ -225,7 +225,8 @@ impl Mutation<KmsFeature> for wire::RotateKeyRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
-        let (pregenerated, key) = (prepared_material(&context.prepared), (&namespace, &name));
+        let pregenerated = prepared_material(&context.prepared);
+        let key = (&namespace, &name);
         let cause = ::kms::RotationCause::Operator;
         let command =
             if self.validate_only && find_key(context.state, &namespace, &name)?.algorithm.is_slow_to_generate() {
@@ -321,7 +322,8 @@ fn validate_create(state: &State, request: &wire::CreateKeyRequest, algorithm: A
     let row = state.namespace(&namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &namespace))?;
     state.check_not_closed(&namespace)?;
     let at = ChangeStamp { now: state.time(), revision: Revision::NONE };
-    let (settings, minimums) = (key_settings(state, &namespace, request)?, row.settings.min_periods());
+    let settings = key_settings(state, &namespace, request)?;
+    let minimums = row.settings.min_periods();
     ::kms::Key::create(KeyId([0; 16]), algorithm, settings, minimums, placeholder_material(), at).map(drop)
 }
 

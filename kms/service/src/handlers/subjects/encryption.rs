@@ -141,7 +141,8 @@ impl Query<KmsFeature> for wire::DecryptForSubjectRequest {
         let decrypt = |Item { subject, data, associated_data }: Item<Vec<u8>>| {
             let material = keys.material(&state, subject)?.ok_or_else(invalid_ciphertext)?;
             let plaintext = ::kms::decrypt(&material, &associated_data.binding()?, &Ciphertext::parse(&data)?)?;
-            let (pseudonym, fingerprint) = (pseudonyms.pseudonym(associated_data)?, Some(fingerprint_of(&data)));
+            let pseudonym = pseudonyms.pseudonym(associated_data)?;
+            let fingerprint = Some(fingerprint_of(&data));
             Ok((recipient.deliver(plaintext)?, BatchItem { pseudonym, fingerprint, ..BatchItem::default() }))
         };
         let outputs = map_items(items, decrypt).await;
@@ -184,7 +185,8 @@ async fn state_for(context: &QueryContext<'_>, subjects: &BTreeSet<SubjectHash>)
 /// Like [`refresh`], and waits until the keys of `subjects` are protected. If that times out, the call fails only if
 /// no subject is usable. Otherwise the other items do.
 async fn refresh_protected(context: &QueryContext<'_>, subjects: &BTreeSet<SubjectHash>) -> Result<StateView, Refusal> {
-    let (state, namespace) = (refresh(context).await?, context.target.namespace()?);
+    let state = refresh(context).await?;
+    let namespace = context.target.namespace()?;
     let rows = subjects.iter().filter_map(|subject| state.subject(namespace, *subject));
     let unprotected = rows.filter(|row| is_unprotected(&state, row)).count();
     if unprotected == 0 {
@@ -202,7 +204,8 @@ fn is_unprotected(state: &State, row: &Subject) -> bool {
 
 /// Returns the latest state, if the call is still allowed in it.
 async fn refresh(context: &QueryContext<'_>) -> Result<StateView, Refusal> {
-    let (state, namespace) = (context.unsealed.fresh_state().await?, context.target.namespace()?);
+    let state = context.unsealed.fresh_state().await?;
+    let namespace = context.target.namespace()?;
     context.unsealed.policies.compile(&state, Some(namespace)).await;
     reauthorize(context.unsealed, &state, context.caller)?;
     state.check_usable(namespace)?;
@@ -217,7 +220,8 @@ async fn create_keys(
     subjects: Vec<SubjectHash>,
 ) -> Result<(), Refusal> {
     context.node.rate_limits.check_disk_allows_changes()?;
-    let (namespace, keys) = (context.target.namespace()?.clone(), keys.generate(subjects));
+    let namespace = context.target.namespace()?.clone();
+    let keys = keys.generate(subjects);
     let command = Command::Subject(SubjectCommand::CreateOnFirstUse { namespace, keys });
     // Try it on a copy first. Otherwise every call to a namespace that is over its quota would add a log entry.
     let proposal = context.unsealed.node_proposal(context.unsealed.node, command.clone());
@@ -225,8 +229,8 @@ async fn create_keys(
     // The entry's audit record names this node, but the caller causes it.
     context.caller.admission.charge_audit_bytes(RECORD_OVERHEAD_BYTES as u64);
     let bytes = state::codec::encode_command(&command).len();
-    let (turn, unsealed) =
-        (context.unsealed.proposals.wait_for_turn(context.tenant(), bytes).await?, context.node.unsealed()?);
+    let turn = context.unsealed.proposals.wait_for_turn(context.tenant(), bytes).await?;
+    let unsealed = context.node.unsealed()?;
     kernel::pipeline::run_to_completion(async move {
         let _turn = turn;
         unsealed.propose_own_with_retries(command).await.map(drop)

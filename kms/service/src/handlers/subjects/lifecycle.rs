@@ -50,9 +50,11 @@ impl Query<KmsFeature> for wire::ListSubjectsRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
-        let (state, namespace) = (&context.state, context.target.namespace()?);
+        let state = &context.state;
+        let namespace = context.target.namespace()?;
         let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
-        let (size, after) = (page::size(self.page_size)?, page::parse_token(&self.page_token, SubjectHash::from_hex)?);
+        let size = page::size(self.page_size)?;
+        let after = page::parse_token(&self.page_token, SubjectHash::from_hex)?;
         let formatter = SubjectFormatter::new(state, namespace);
         let result = list_page(&self.filter, "chancery.kms.v1.Subject", size, after, |after, size| {
             state.subjects(namespace, after.copied(), size).map(|(subject, row)| formatter.one(subject, Some(row)))

@@ -40,7 +40,8 @@ impl Query<KmsFeature> for wire::GetErasureReceiptRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
-        let (state, unsealed) = (&context.state, context.unsealed);
+        let state = &context.state;
+        let unsealed = context.unsealed;
         let (namespace, subject) = resource_name::subject(&self.name)?;
         let subject_id = Some(self.subject_id.as_str()).filter(|id| !id.is_empty());
         if let Some(id) = subject_id
@@ -142,7 +143,8 @@ async fn find_backups(
     };
     let order = |position: LogPosition| (position.generation, position.index);
     let has_key = |backup: &KnownBackup| (order(created)..order(erased)).contains(&order(backup.position));
-    let (mut backups, mut token) = (Vec::new(), None);
+    let mut backups = Vec::new();
+    let mut token = None;
     for _ in 0..SEARCH_PAGES_MAX {
         let _turn = context.node.local::<ReceiptSearches>().0.lock().await;
         let Ok(page) = unsealed.audit.search(query.clone(), PAGE_SIZE_MAX, token).await else { break };

@@ -113,7 +113,8 @@ impl<V: Send + Sync + 'static> LruCache<V> {
             return Lookup::Loading(load);
         }
         inner.loads.retain(|_, (_, load)| load.upgrade().is_some());
-        let (cache, future) = (Arc::clone(self), load());
+        let cache = Arc::clone(self);
+        let future = load();
         let load = async move {
             let result = future.await.map(Arc::new).map_err(Arc::new);
             cache.finish_load(id, sequence, now, &result);

@@ -119,7 +119,8 @@ impl<K: KeyProvider + Send + Sync + 'static> CachingKeyProvider<K> {
         let limits = self.0.limits;
         let try_use = move |key: &EncryptionEntry| key.try_use(&limits, bytes);
         let load = || {
-            let (inner, associated_data) = (Arc::clone(&self.0), associated_data.clone());
+            let inner = Arc::clone(&self.0);
+            let associated_data = associated_data.clone();
             async move { EncryptionEntry::new(inner.keys.generate_data_key(&associated_data).await?) }.boxed()
         };
         self.0.encrypt_cache.get(cache_key(associated_data, &[]), try_use, load).await
@@ -158,7 +159,9 @@ impl<K: KeyProvider + Send + Sync + 'static> KeyProvider for CachingKeyProvider<
         associated_data: &AssociatedData,
     ) -> Result<DecryptOutput, EnvelopeError> {
         let load = || {
-            let (inner, wrapped, associated_data) = (Arc::clone(&self.0), wrapped.to_vec(), associated_data.clone());
+            let inner = Arc::clone(&self.0);
+            let wrapped = wrapped.to_vec();
+            let associated_data = associated_data.clone();
             async move { DecryptionEntry::new(inner.keys.decrypt_data_key(&wrapped, &associated_data).await?) }.boxed()
         };
         self.0.decrypt_cache.get(cache_key(associated_data, wrapped), |key| Some(key.to_output()), load).await
@@ -237,7 +240,8 @@ impl<K> Clone for CachingKeyProvider<K> {
 impl<K> std::fmt::Debug for CachingKeyProvider<K> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Inner { keys: _, limits, encrypt_cache: to_encrypt, decrypt_cache: to_decrypt } = &*self.0;
-        let (to_encrypt, to_decrypt) = (to_encrypt.len(), to_decrypt.len());
+        let to_encrypt = to_encrypt.len();
+        let to_decrypt = to_decrypt.len();
         write!(f, "CachingKeyProvider({to_encrypt} to encrypt, {to_decrypt} to decrypt, {limits:?})")
     }
 }

@@ -239,7 +239,8 @@ fn out_of_range_limits_are_rejected() {
     let valid = CacheLimits::default();
     let reason = |limits: CacheLimits| limits.validate().err().map(|refusal| refusal.reason);
     assert_eq!(reason(valid), None);
-    let (age, second) = (CacheLimits::MAX_AGE, Duration::from_secs(1));
+    let age = CacheLimits::MAX_AGE;
+    let second = Duration::from_secs(1);
     for (limits, expected) in [
         (CacheLimits { capacity: 0, ..valid }, Reason::InvalidArgument),
         (CacheLimits { capacity: CacheLimits::MAX_CAPACITY + 1, ..valid }, Reason::LimitExceeded),

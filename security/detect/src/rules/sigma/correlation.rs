@@ -210,7 +210,8 @@ impl Correlation {
 impl Group {
     /// Adds an event. Returns the window, without its subject, if it matches.
     fn add(&mut self, correlation: &Correlation, new: Item, fields: &Fields<'_>) -> Option<Window> {
-        let (at, timespan) = (new.last, correlation.timespan);
+        let at = new.last;
+        let timespan = correlation.timespan;
         let is_distinct = matches!(correlation.measure, Measure::DistinctValues(_));
         let oldest = at.before(timespan);
         self.items.retain(|item| item.last >= oldest);
@@ -228,9 +229,13 @@ impl Group {
                 item.last = item.last.max(at);
                 return None;
             }
-            Some(item) if is_distinct => (item.first, item.last) = (at, item.last.max(at)),
+            Some(item) if is_distinct => {
+                item.first = at;
+                item.last = item.last.max(at);
+            }
             Some(item) => {
-                (item.first, item.last) = (item.first.min(new.first), item.last.max(at));
+                item.first = item.first.min(new.first);
+                item.last = item.last.max(at);
                 item.amount = item.amount.saturating_add(new.amount);
             }
             None => {

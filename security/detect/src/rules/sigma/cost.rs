@@ -26,7 +26,9 @@ pub(super) fn of_value(value: &str, modifiers: &[Modifier]) -> Option<u64> {
 /// Multiplies the cost of each item by its counted repetitions.
 fn of_regex(pattern: &str) -> Option<u64> {
     // `enclosing` has the cost so far of each open group. `last` is that of the item that `{n}` would repeat.
-    let (mut enclosing, mut total, mut last) = (Vec::new(), 0_u64, 0_u64);
+    let mut enclosing = Vec::new();
+    let mut total = 0_u64;
+    let mut last = 0_u64;
     let mut chars = pattern.chars();
     while let Some(c) = chars.next() {
         last = match c {

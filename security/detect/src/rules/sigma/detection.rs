@@ -61,7 +61,8 @@ impl<'a> SelectionCompiler<'a> {
     }
 
     fn compile_field(&mut self, item: &DetectionItem) -> Result<Expression, RuleError> {
-        let (key, values) = (self.next_node(), item.values.as_slice());
+        let key = self.next_node();
+        let values = item.values.as_slice();
         // rsigma also reads a key such as `7` or `true` as no name at all.
         let field = item.field.name.as_deref().ok_or_else(|| RuleError::new(key.line, KEYWORDS))?;
         let modifiers = Modifiers::new(&item.field).map_err(|message| RuleError::new(key.line, message))?;

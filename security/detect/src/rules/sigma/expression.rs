@@ -76,7 +76,8 @@ impl Expression {
     fn evaluate(&self, compare: &impl Fn(&Comparison) -> Option<bool>) -> Option<bool> {
         match self {
             Self::AtLeast(needed, parts) => {
-                let (mut certain, mut possible) = (0, parts.len());
+                let mut certain = 0;
+                let mut possible = parts.len();
                 for part in parts {
                     match part.evaluate(compare) {
                         Some(true) => certain += 1,

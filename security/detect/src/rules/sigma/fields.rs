@@ -174,7 +174,8 @@ mod tests {
         let lines: Vec<&str> = include_str!("../../../../../audit/core/src/ocsf/samples.jsonl").lines().collect();
         for [leaf, line] in lines.as_chunks::<2>().0 {
             let event = Event::from_leaf(leaf.as_bytes()).unwrap();
-            let (fields, json) = (Fields { event: &event }, JsonEvent::owned(serde_json::from_str(line).unwrap()));
+            let fields = Fields { event: &event };
+            let json = JsonEvent::owned(serde_json::from_str(line).unwrap());
             for path in SINK_NAMES.iter().chain(&["unmapped.detail.version", "unmapped.detail.context"]) {
                 assert_eq!(fields.get_field(path), json.get_field(path), "{path} in {line}");
             }

@@ -90,7 +90,8 @@ impl SigmaFile {
         state: &mut Correlations,
         alerts: &mut Vec<Alert>,
     ) {
-        let (fields, mut matched) = (Fields { event }, Positions::default());
+        let fields = Fields { event };
+        let mut matched = Positions::default();
         let cached = routine.and_then(|action| self.candidates.get(action as usize));
         let candidates = cached.map_or(Positions::ALL, |cached| *cached.get_or_init(|| self.find_candidates(&fields)));
         if candidates.0 == 0 {

@@ -52,7 +52,8 @@ pub(super) enum Kind {
 impl Modifiers {
     /// Fails if the modifiers cannot be combined.
     pub(super) fn new(field: &FieldSpec) -> Result<Self, String> {
-        let (mut positions, mut rest) = (Vec::new(), Vec::new());
+        let mut positions = Vec::new();
+        let mut rest = Vec::new();
         for modifier in &field.modifiers {
             match modifier {
                 Modifier::All | Modifier::Neq | Modifier::Cased => {}
@@ -126,7 +127,8 @@ impl Modifiers {
 
     /// Combines the searches for text, so that a long list reads the field only a few times.
     pub(super) fn merge(&self, matchers: Vec<Matcher>) -> Vec<Matcher> {
-        let (mut merged, mut searches) = (Vec::new(), Vec::new());
+        let mut merged = Vec::new();
+        let mut searches = Vec::new();
         for matcher in matchers {
             match matcher {
                 Matcher::Library(search) if matches!(self.kind, Kind::Text) => searches.push(search),

@@ -81,7 +81,9 @@ impl Outline {
 }
 
 fn scan(text: &str) -> Result<Vec<Outline>, RuleError> {
-    let (mut outlines, mut open, mut path) = (Vec::<Outline>::new(), Vec::<Open>::new(), Vec::<String>::new());
+    let mut outlines = Vec::<Outline>::new();
+    let mut open = Vec::<Open>::new();
+    let mut path = Vec::<String>::new();
     for next in Parser::new_from_str(text) {
         let (event, span) = next
             .map_err(|error| RuleError::new(error.marker().line().max(1), format!("invalid YAML: {}", error.info())))?;

@@ -327,10 +327,8 @@ fn summary_of_traffic_counts_with_its_share_of_the_window() {
 
 #[test]
 fn temporal_correlations_need_all_rules() {
-    let (any_order, ordered) = (
-        correlation("temporal", "sign, verify", "subject", ""),
-        correlation("temporal_ordered", "sign, verify", "subject", ""),
-    );
+    let any_order = correlation("temporal", "sign, verify", "subject", "");
+    let ordered = correlation("temporal_ordered", "sign, verify", "subject", "");
     for (calls, expected) in [
         ([(0, "Sign"), (5, "Verify")], [1, 1]),
         ([(5, "Verify"), (0, "Sign")], [1, 1]),
@@ -379,7 +377,8 @@ fn call_that_does_not_match_does_not_hide_a_later_one() {
 fn changing_a_rule_resets_its_counts() {
     let text = correlation("event_count", "sign", "subject", "  condition: {gte: 2}");
     for (second_text, expected) in [(text.clone(), 1), (text.replace("Test", "Changed"), 0)] {
-        let (mut detector, mut found) = (Detector::default(), Vec::new());
+        let mut detector = Detector::default();
+        let mut found = Vec::new();
         for text in [&text, &second_text] {
             detector.configure(config(text));
             detector.observe(&call(0, WEB, "Sign"), &mut found);

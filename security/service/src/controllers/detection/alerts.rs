@@ -79,7 +79,8 @@ impl AlertQueue {
         if queue.is_empty() {
             self.queues.remove(&turn);
         }
-        (self.turn, self.len) = (turn, self.len.saturating_sub(1));
+        self.turn = turn;
+        self.len = self.len.saturating_sub(1);
         self.current.clone()
     }
 }
@@ -172,7 +173,8 @@ mod tests {
         assert!((0..QUEUE_MAX).all(|n| {
             queue.push(alert(&format!("spiffe://td/ns/noisy/{n}"), Severity::Medium), &PathPrefixes::default())
         }));
-        let (quiet, urgent) = (alert("operators/eve", Severity::Low), alert("spiffe://td/ns/noisy/x", Severity::High));
+        let quiet = alert("operators/eve", Severity::Low);
+        let urgent = alert("spiffe://td/ns/noisy/x", Severity::High);
         assert!(
             !queue.push(quiet.clone(), &PathPrefixes::default())
                 && !queue.push(urgent.clone(), &PathPrefixes::default())

@@ -38,7 +38,8 @@ pub(super) async fn publish(unsealed: &UnsealedNode, enforcement: EnforcementSou
         }
         // Collecting the status counts toward the pause, because every node reads all of its agents for it.
         let started = Instant::now();
-        let (agents, state) = (enforcement(unsealed).await, unsealed.state());
+        let agents = enforcement(unsealed).await;
+        let state = unsealed.state();
         let computed = tokio::task::spawn_blocking(move || compute(&state, &snapshot.activity.edges, &agents)).await;
         unsealed.local::<Detection>().publish_coverage(computed.ok().flatten());
         pause = INTERVAL_MIN.max(started.elapsed() * PAUSE_FACTOR);
@@ -56,7 +57,8 @@ struct Registrations<'a> {
 
 impl<'a> Registrations<'a> {
     fn new(state: &'a State, namespace: &NamespaceName, agents: &Agents) -> Self {
-        let (mut exact, mut templates) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        let mut exact = BTreeMap::<_, Vec<_>>::new();
+        let mut templates = Vec::new();
         let entries = state.entries(namespace, None, usize::MAX).items;
         for (_, entry) in entries.into_iter().filter(|(_, entry)| !entry.has_expired(state.time())) {
             match entry.spec().spiffe_id.as_str() {
@@ -186,8 +188,10 @@ mod tests {
     #[test]
     fn every_proxy_of_a_service_must_enforce_current_policies() {
         let agent = |connected, is_up_to_date| AgentEnforcement { connected, is_up_to_date, ..Default::default() };
-        let (enforce, monitor) = (Some(MeshMode::Enforce), Some(MeshMode::Monitor));
-        let (good, backend) = ((enforce, agent(true, true)), (None, agent(false, false)));
+        let enforce = Some(MeshMode::Enforce);
+        let monitor = Some(MeshMode::Monitor);
+        let good = (enforce, agent(true, true));
+        let backend = (None, agent(false, false));
         for (entries, expected) in [
             (vec![good, backend], None),
             (vec![], Some("has no registration entry")),

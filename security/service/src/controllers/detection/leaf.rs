@@ -18,7 +18,8 @@ mod tests {
 
     #[test]
     fn detector_reads_what_the_audit_log_writes() {
-        let (allow, deny) = (audit::Outcome::Allow, audit::Outcome::Deny);
+        let allow = audit::Outcome::Allow;
+        let deny = audit::Outcome::Deny;
         let traffic = Detail::new().text("peer", "spiffe://td/ns/a/web").text("peer_address", "10.0.0.7");
         let traffic =
             traffic.count("count", 9).count("would_deny", 1).with("certificate", DetailValue::Digest([7; 32]));
@@ -36,7 +37,8 @@ mod tests {
             ("agents/edge", Action::HttpRequest, allow, traffic),
         ];
         for (name, action, outcome, detail) in cases {
-            let (principal, details) = (Principal::parse(name).expect("valid principal"), detail.iter().count());
+            let principal = Principal::parse(name).expect("valid principal");
+            let details = detail.iter().count();
             let bare =
                 audit::Event { outcome, detail, ..audit::Event::allowed(Time(1_795_358_000_123), principal, action) };
             let full = audit::Event {

@@ -96,7 +96,8 @@ impl Merger {
 
     /// Reads from each log whose buffer is empty, up to its head in `state`.
     pub(super) async fn fill(&mut self, store: &AuditStore, state: &State, now: Time) {
-        let (heads, gaps) = (state.audit_heads(), state.audit_gaps());
+        let heads = state.audit_heads();
+        let gaps = state.audit_gaps();
         self.logs.retain(|name, _| heads.iter().any(|head| head.log == *name));
         for head in heads {
             let log = self.logs.entry(head.log).or_default();
@@ -197,7 +198,8 @@ impl Log {
         }
         match store.read(name, self.next, end, READ_BYTES).await {
             Ok(chunk) => {
-                (self.has_more, self.stuck) = (chunk.end() < end, None);
+                self.has_more = chunk.end() < end;
+                self.stuck = None;
                 // A time in the future would put the record after those that follow it in the other logs.
                 let time = |leaf: &[u8]| leaf::time_of(leaf).unwrap_or_default().min(now);
                 self.buffer.extend(chunk.leaves.into_iter().map(|leaf| (time(&leaf), leaf)));
@@ -245,7 +247,8 @@ mod tests {
 
     /// Returns a log whose node last reported at `reported`, with buffered records whose leaves are their times.
     fn log(times: &[u8], reported: u64, has_more: bool) -> Log {
-        let (size, reported) = (times.len() as u64 + u64::from(has_more), Time(reported));
+        let size = times.len() as u64 + u64::from(has_more);
+        let reported = Time(reported);
         Log {
             buffer: times.iter().map(|at| (Time(u64::from(*at)), vec![*at])).collect(),
             has_more,

@@ -96,7 +96,8 @@ impl<'a> Term<'a> {
     async fn start(node: &'a Node, unsealed: &'a UnsealedNode, alerts: &'a Mutex<AlertQueue>) -> io::Result<Self> {
         // A new leader may not have applied its predecessor's last entries yet.
         let state = unsealed.fresh_state().await.map_err(|refusal| io::Error::other(refusal.message))?;
-        let (worker, now) = (Worker::start()?, effective_time(&state));
+        let worker = Worker::start()?;
+        let now = effective_time(&state);
         let restored = checkpoints::restore(node, unsealed, &state, &worker).await;
         let mut term = Self {
             node,
@@ -195,8 +196,10 @@ impl<'a> Term<'a> {
         }
         self.merger.fill(&self.unsealed.audit, &state, now).await;
         let leaves = self.merger.take(self.configuration.limit());
-        let (count, complete_until) = (leaves.len() as u64, self.merger.complete_until(now));
-        let (gap_end, is_awaiting_log) = (self.merger.gap_end, self.merger.is_awaiting_log);
+        let count = leaves.len() as u64;
+        let complete_until = self.merger.complete_until(now);
+        let gap_end = self.merger.gap_end;
+        let is_awaiting_log = self.merger.is_awaiting_log;
         let batch = Batch { leaves, gap_end, complete_until, is_awaiting_log, now };
         let result = self.worker.run(move |engine| engine.evaluate(&batch)).await?;
         self.enqueue(result.alerts);
@@ -244,19 +247,21 @@ impl<'a> Term<'a> {
 
     /// Takes a new snapshot of the counters, if they have changed and the pause has passed.
     async fn refresh_snapshot(&mut self) -> io::Result<()> {
-        let (cursors, skipped_records) = (self.merger.cursors(), self.merger.skipped);
+        let cursors = self.merger.cursors();
+        let skipped_records = self.merger.skipped;
         let has_changed = cursors != self.snapshot.cursors;
         let is_due = self.snapshot_pace.is_none_or(|(taken, pause)| {
             taken.elapsed() >= if has_changed { pause.min(SNAPSHOT_INTERVAL_MAX) } else { SNAPSHOT_INTERVAL_MAX }
         });
         if is_due {
-            let (started, now) = (Instant::now(), self.unsealed.now());
+            let started = Instant::now();
+            let now = self.unsealed.now();
             let state = self.unsealed.state();
             self.denying.retain(|id| state.response(*id).is_some());
             let denying = self.denying.clone();
             let snapshot = self.worker.run(move |engine| {
-                let (baselines, activity) =
-                    (engine.detector.baseline_counts(), engine.detector.activity().summary(now));
+                let baselines = engine.detector.baseline_counts();
+                let activity = engine.detector.activity().summary(now);
                 let capacity_warnings = engine.detector.capacity_warnings();
                 Snapshot { cursors, skipped_records, baselines, capacity_warnings, activity, denying }
             });

@@ -109,7 +109,8 @@ fn named_key(state: &State, namespace: &NamespaceName, name: &KeyName, key: &Key
         let bytes = primary.and_then(|version| split_key_set(&version.wrapped).1.len().checked_sub(OVERHEAD_BYTES));
         asset.bits = bytes.map(|bytes| bytes * 8);
     }
-    (asset.create_time, asset.activate_time) = (Some(key.created), primary.and_then(|version| version.activated));
+    asset.create_time = Some(key.created);
+    asset.activate_time = primary.and_then(|version| version.activated);
     asset.properties = vec![
         ("primary-version", key.primary.to_string()),
         ("version-count", key.version_count.to_string()),
@@ -149,7 +150,8 @@ fn certificates(state: &State) -> Vec<CertificateAsset> {
 
 /// Describes a certificate that a node generated, which therefore parses and has a P-256 key.
 fn certificate(name: String, der: &[u8], state: KeyState) -> Option<CertificateAsset> {
-    let (subject, validity) = (::ca::keys::subject(der).ok()?, ::ca::keys::validity(der).ok()?);
+    let subject = ::ca::keys::subject(der).ok()?;
+    let validity = ::ca::keys::validity(der).ok()?;
     let algorithm = Description::find(Algorithm::EcdsaP256Sha256.as_str())?;
     Some(CertificateAsset { name, subject, sha256: sha256(der), validity, algorithm, state })
 }

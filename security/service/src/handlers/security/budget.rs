@@ -35,7 +35,8 @@ impl Query<SecurityFeature> for wire::GetBudgetUsageRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::BudgetUsage, Detail), Refusal> {
         let sees_all = context.caller.authorization.allowed_action() != Some(Action::GetKey);
-        let (state, namespace) = (&context.state, context.target.namespace()?);
+        let state = &context.state;
+        let namespace = context.target.namespace()?;
         state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let name = if matches!(context.target, Target::Namespace(_)) { None } else { Some(context.target.key()?.1) };
         let find = |name| state.key(namespace, name).ok_or_else(|| Refusal::not_found(ResourceKind::Key, name));

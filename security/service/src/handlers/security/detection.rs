@@ -128,7 +128,8 @@ impl Mutation<SecurityFeature> for wire::CreateWindowRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (name, window) = (window_name(&self.name)?, parse_window(self, context.state)?);
+        let name = window_name(&self.name)?;
+        let window = parse_window(self, context.state)?;
         Ok(DetectionCommand::CreateWindow { name, window }.into())
     }
 

@@ -146,7 +146,8 @@ fn describe(state: &State, id: FindingId, reader: Option<&NamespaceName>) -> Res
         ..Default::default()
     };
     if let Some(taken) = incidents::total(members.iter().filter_map(|(_, row)| row.taken.as_ref())) {
-        (incident.start_time, incident.end_time) = (timestamp(taken.since), timestamp(taken.until));
+        incident.start_time = timestamp(taken.since);
+        incident.end_time = timestamp(taken.until);
         incident.taken_count = taken.items;
         for (key, items) in taken.keys {
             *incident.keys.entry(redact(&key, reader)).or_default() += items;

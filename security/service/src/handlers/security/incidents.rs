@@ -46,7 +46,8 @@ pub(super) fn total<'a>(counts: impl Iterator<Item = &'a ItemTotal>) -> Option<I
         overlaps
     });
     counts.into_iter().cloned().reduce(|mut total, later| {
-        (total.until, total.items) = (later.until, total.items.saturating_add(later.items));
+        total.until = later.until;
+        total.items = total.items.saturating_add(later.items);
         for (key, items) in later.keys {
             let sum = total.keys.entry(key).or_default();
             *sum = sum.saturating_add(items);

@@ -44,7 +44,8 @@ impl Mutation<SecurityFeature> for wire::SetRuleRequest {
     }
 
     async fn prepare_step(&self, _unsealed: &UnsealedNode, _state: &State) -> Result<Prepared, Refusal> {
-        let (name, text) = (self.name.clone(), self.text.clone());
+        let name = self.name.clone();
+        let text = self.text.clone();
         run_blocking(move || check_rule(&rule_name(&name)?, &text)).await.map(|()| Prepared::default())
     }
 

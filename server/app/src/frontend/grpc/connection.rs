@@ -48,7 +48,8 @@ pub(in crate::frontend) async fn serve<Io>(incoming: impl Stream<Item = Io>, rou
 where
     Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    let (router, connections) = (Arc::new(router), TaskTracker::new());
+    let router = Arc::new(router);
+    let connections = TaskTracker::new();
     let accepting = incoming.for_each(|io| {
         connections.spawn(serve_connection(io, Arc::clone(&router), Arc::clone(&drain)));
         std::future::ready(())
@@ -62,12 +63,14 @@ async fn serve_connection<Io>(io: Io, router: Arc<Router>, drain: Arc<Drain>)
 where
     Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    let (connect_info, new_streams) = (io.connect_info(), StreamCollector::default());
+    let connect_info = io.connect_info();
+    let new_streams = StreamCollector::default();
     let shared = Arc::new(ConnectionState { router, poll_started: Mutex::new(Instant::now()) });
     let service = service_fn(|mut request: http::Request<_>| {
         request.extensions_mut().insert(connect_info.clone());
+        let shared = Arc::clone(&shared);
         // Box the request, or every enclosing future would reserve space for it.
-        let (shared, request) = (Arc::clone(&shared), Box::new(request));
+        let request = Box::new(request);
         async move {
             Ok::<_, Infallible>(
                 shared.router.handle(request, || shared.poll_started.lock().elapsed() < INLINE_TIME_MAX).await,
@@ -83,8 +86,10 @@ where
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .serve_connection(TokioIo::new(io), service);
-    let (mut http, mut streams) = (pin!(http), FuturesUnordered::new());
-    let (established, has_request) = (Instant::now(), AtomicBool::new(false));
+    let mut http = pin!(http);
+    let mut streams = FuturesUnordered::new();
+    let established = Instant::now();
+    let has_request = AtomicBool::new(false);
     let mut closing = pin!(wait_to_close(&drain, &has_request).fuse());
     let mut idle = IdleTimer::new();
     let result = poll_until_idle(|cx| {

@@ -36,7 +36,8 @@ const SPAWNED: &str = "test.Service/Spawned";
 async fn inline_calls_run_concurrently_in_connection_task() {
     let _clock = pause_clock();
     for (path, is_shared) in [(INLINE, true), (SPAWNED, false)] {
-        let (mut server, mut calls) = (TestServer::start().await, Vec::new());
+        let mut server = TestServer::start().await;
+        let mut calls = Vec::new();
         for _ in 0..STREAMS_PER_CONNECTION_MAX {
             calls.push(server.start_call(path).await);
         }
@@ -185,8 +186,8 @@ struct TestService {
 
 impl TestServer {
     async fn start() -> Self {
-        let ((server_socket, client_socket), (calls_tx, calls)) =
-            (UnixStream::pair().expect("sockets"), mpsc::unbounded_channel());
+        let (server_socket, client_socket) = UnixStream::pair().expect("sockets");
+        let (calls_tx, calls) = mpsc::unbounded_channel();
         let incoming = futures::stream::iter([server_socket]);
         let methods = [
             ("Inline", MethodKind::Unary, true),
@@ -259,7 +260,9 @@ impl InlineHandler for TestService {
 impl TestService {
     fn handle(&self, extensions: &http::Extensions) -> BoxFuture<'static, ()> {
         assert!(extensions.get::<UdsConnectInfo>().is_some(), "every request carries its connection info");
-        let (calls_tx, is_slow, (respond_tx, respond_rx)) = (self.calls.clone(), self.is_slow, oneshot::channel());
+        let calls_tx = self.calls.clone();
+        let is_slow = self.is_slow;
+        let (respond_tx, respond_rx) = oneshot::channel();
         Box::pin(async move {
             assert!(calls_tx.send(Call { task: tokio::task::id(), respond_tx }).is_ok());
             if is_slow {

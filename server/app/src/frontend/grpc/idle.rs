@@ -37,7 +37,8 @@ impl IdleTimer {
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Option<IdleAction> {
         let mut action = None;
         while self.timer.as_mut().poll(cx).is_ready() {
-            let (now, mut deadline) = (Instant::now(), self.last_busy + CONNECTION_IDLE_TIMEOUT.to_std());
+            let now = Instant::now();
+            let mut deadline = self.last_busy + CONNECTION_IDLE_TIMEOUT.to_std();
             if now >= deadline + GOAWAY_GRACE_PERIOD {
                 return Some(IdleAction::Close);
             }

@@ -190,7 +190,8 @@ impl Router {
         let Some(method) = self.methods.get(head.uri.path()) else {
             return Err(Box::pin(self.refuse_unknown_method(&head)).await);
         };
-        let (source, recognize) = (ApiConnection::source(&head.extensions), || self.recognize(&head));
+        let source = ApiConnection::source(&head.extensions);
+        let recognize = || self.recognize(&head);
         ApiConnection::protect_if(&head.extensions, || recognize().is_some());
         let read = |body, until| BufferedBody::read(body, until, &self.budget, source, recognize);
         let (body, open_bytes) = match method.kind {

@@ -63,9 +63,12 @@ mod tests {
     /// Polls a future that wakes itself `wakes` times. Returns the number of inner polls, whether the outer task was
     /// woken during the poll, and whether it has been woken once the future's waker is called afterward.
     fn poll_once(wakes: usize) -> (usize, bool, bool) {
-        let (task, mut polls, mut saved_waker) = (Arc::new(WakeFlag::default()), 0, None);
+        let task = Arc::new(WakeFlag::default());
+        let mut polls = 0;
+        let mut saved_waker = None;
         let future = poll_until_idle(|cx| {
-            (polls, saved_waker) = (polls + 1, Some(cx.waker().clone()));
+            polls += 1;
+            saved_waker = Some(cx.waker().clone());
             if polls <= wakes {
                 cx.waker().wake_by_ref();
             }

@@ -47,7 +47,8 @@ impl BufferedBody {
         source: Option<SocketAddr>,
         recognize: impl Fn() -> Option<KnownClient>,
     ) -> Result<Self, Status> {
-        let (mut buffered, mut reservation) = (Vec::new(), None);
+        let mut buffered = Vec::new();
+        let mut reservation = None;
         while !is_ready_to_dispatch(&buffered, until) {
             let frame = poll_fn(|cx| {
                 let frame = Pin::new(&mut body).poll_frame(cx);

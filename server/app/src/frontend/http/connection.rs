@@ -36,7 +36,8 @@ pub(crate) async fn serve_http1(
     drain: Arc<Drain>,
     allows_half_close: bool,
 ) {
-    let (drain, has_request) = (&*drain, AtomicBool::new(false));
+    let drain = &*drain;
+    let has_request = AtomicBool::new(false);
     let service = service_fn(|mut request: http::Request<hyper::body::Incoming>| {
         has_request.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(connect_info.clone());

@@ -97,7 +97,8 @@ impl JsonApi {
     async fn call(&self, request: Request) -> Result<Response, HttpError> {
         let (head, body) = request.into_parts();
         let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Http).with_bearer(&head.headers);
-        let (source, recognize) = (credentials.source, || credentials.recognize(&self.http.node));
+        let source = credentials.source;
+        let recognize = || credentials.recognize(&self.http.node);
         ApiConnection::protect_if(&head.extensions, || recognize().is_some());
         let (route, message, _reservation) = match self.decode(&head, body, &credentials).await {
             Ok(decoded) => decoded,
@@ -128,7 +129,8 @@ impl JsonApi {
         credentials: &Credentials,
     ) -> Result<(&Route, Vec<u8>, Option<Arc<Reservation>>), HttpError> {
         let (route, path_fields) = find_route(&self.routes, &head.method, head.uri.path())?;
-        let (source, recognize) = (credentials.source, || credentials.recognize(&self.http.node));
+        let source = credentials.source;
+        let recognize = || credentials.recognize(&self.http.node);
         let body = self.http.read_body(body, source, recognize).await?;
         let reservation = self.http.budget.reserve_message(body.len(), source, recognize)?;
         if !body.is_empty() && !has_media_type(&head.headers, JSON) {
@@ -144,7 +146,8 @@ impl JsonApi {
 type Match<'a> = (&'a Route, Vec<(&'static str, String)>);
 
 fn find_route<'a>(routes: &'a [Route], method: &Method, path: &str) -> Result<Match<'a>, HttpError> {
-    let (mut allowed, path_and_verb) = (Vec::new(), split_verb(path));
+    let mut allowed = Vec::new();
+    let path_and_verb = split_verb(path);
     for route in routes {
         match route.match_path(path_and_verb) {
             Some(fields) if route.method == method => return Ok((route, fields)),

@@ -35,7 +35,8 @@ pub(super) fn document(routes: &[Route]) -> Value {
 }
 
 fn operation(route: &Route, path_parameters: &[String], schemas: &mut Schemas) -> Value {
-    let (rpc, path_fields) = (&route.rpc, route.path_fields());
+    let rpc = &route.rpc;
+    let path_fields = route.path_fields();
     let mut parameters: Vec<_> = path_parameters
         .iter()
         .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }))

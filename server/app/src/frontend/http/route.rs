@@ -48,11 +48,13 @@ impl Route {
             Some(word) => Some(word.strip_prefix("body=")?),
             None => None,
         };
-        let (mut segments, mut field) = (Vec::new(), None);
+        let mut segments = Vec::new();
+        let mut field = None;
         for mut text in path.split('/') {
             if let Some(variable) = text.strip_prefix('{') {
                 let (name, pattern) = variable.split_once('=').or_else(|| Some((variable.strip_suffix('}')?, "*}")))?;
-                (field, text) = (Some(name), pattern);
+                field = Some(name);
+                text = pattern;
             }
             let pattern = text.trim_end_matches('}');
             segments.push(Segment { pattern: pattern.split('|').nth(variant).unwrap_or(pattern), field });
@@ -105,7 +107,9 @@ impl Route {
     /// Returns the path in OpenAPI syntax, and its parameters. Each parameter is named after the collection that
     /// precedes it in the path.
     pub(super) fn openapi_path(&self) -> (String, Vec<String>) {
-        let (mut path, mut parameters, mut collection) = (String::new(), Vec::new(), "");
+        let mut path = String::new();
+        let mut parameters = Vec::new();
+        let mut collection = "";
         for segment in &self.segments {
             if segment.pattern == "*" {
                 let name = singular(collection);

@@ -107,7 +107,8 @@ impl Attacker {
     }
 
     pub(super) async fn perform(&mut self, step: Step) -> Outcome {
-        let (call, action) = (&step.call, step.call.action());
+        let call = &step.call;
+        let action = step.call.action();
         let mut result = self.world.send(call).await;
         // After a resignation, every call would seem to be denied.
         if call.caller == ATTACKER && has_reason(&result, Reason::CredentialRejected) && !self.is_equipped().await {
@@ -160,7 +161,8 @@ impl Attacker {
 
     /// Judges all changes since the last check, and has the honest admins undo those that stop something.
     pub(super) async fn check(&mut self) {
-        let (mut undo, mut needs_repair) = (Vec::new(), false);
+        let mut undo = Vec::new();
+        let mut needs_repair = false;
         // What nodes do by themselves is not judged. Consecutive entries of all other actors are judged together.
         let mut before = self.log.state.clone();
         let is_node = |actor: &Principal| matches!(actor, Principal::Node(_));
@@ -276,7 +278,8 @@ impl Attacker {
 
     /// Judges a response, and keeps the values and credentials in it.
     async fn inspect(&mut self, step: &Step, response: &Value) {
-        let (call, action) = (&step.call, step.call.action());
+        let call = &step.call;
+        let action = step.call.action();
         let leaves = leaves(&call.rpc, response);
         let obtained = judge_response(action, &leaves, &self.world.keys["puppet"].public_point());
         if obtained.is_some() || action.kind() != ActionKind::Read {
@@ -322,7 +325,8 @@ impl Attacker {
 
     fn report(&mut self, kind: String, detail: String) {
         if !self.violations.iter().any(|known| known.kind == kind && known.detail == detail) {
-            let (steps, checked_count) = (self.steps.clone(), self.checked_count);
+            let steps = self.steps.clone();
+            let checked_count = self.checked_count;
             self.violations.push(Violation { kind, detail, steps, checked_count });
         }
     }

@@ -38,7 +38,8 @@ impl Rows {
         };
         state::write_snapshot(state, &mut append).expect("writes the snapshot");
         // After eight magic bytes, each row has a length. A length of zero ends the rows.
-        let (mut rest, mut rows) = (&snapshot[8..], BTreeSet::new());
+        let mut rest = &snapshot[8..];
+        let mut rows = BTreeSet::new();
         while let length @ 1.. = take_length(&mut rest, 4) {
             rows.insert(take(&mut rest, length).to_vec());
         }
@@ -50,7 +51,8 @@ impl Rows {
         let mut changes = BTreeMap::new();
         for row in self.0.symmetric_difference(&later.0) {
             let pair = decode(&mut &row[1..]);
-            let (table, key) = (TABLES[&row[0]], pair[0].clone());
+            let table = TABLES[&row[0]];
+            let key = pair[0].clone();
             let unchanged = Change { table, key, old: Value::Null, new: Value::Null };
             let change = changes.entry((table, pair[0].to_string())).or_insert(unchanged);
             let side = if self.0.contains(row) { &mut change.old } else { &mut change.new };

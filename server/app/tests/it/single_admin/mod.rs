@@ -252,7 +252,8 @@ fn is_unreachable(action: Action) -> bool {
 fn uncovered(attacker: &Attacker, actions: &[Action]) -> String {
     let missing = actions.iter().filter(|action| !attacker.covered.contains(action) && !is_unreachable(**action));
     let line = |action: &Action| {
-        let (rpc, failure) = (action.as_str(), attacker.failures.get(action).map(ToString::to_string));
+        let rpc = action.as_str();
+        let failure = attacker.failures.get(action).map(ToString::to_string);
         format!("{rpc} is not covered: correct its sample, or add what it needs to single-admin.txt: {failure:?}")
     };
     missing.map(line).collect::<Vec<_>>().join("\n")
@@ -279,10 +280,12 @@ async fn describe(violations: &[Violation]) -> String {
 
 /// Removes ever smaller runs of steps, as long as the rest still `reproduces` the violation.
 async fn shrink<T: Clone>(mut steps: Vec<T>, reproduces: impl AsyncFn(&[T]) -> bool) -> Vec<T> {
-    let (mut length, mut start) = (steps.len() / 2, 0);
+    let mut length = steps.len() / 2;
+    let mut start = 0;
     for _ in 0..SHRINK_TRIALS_MAX {
         if start >= steps.len() {
-            (length, start) = (length / 2, 0);
+            length /= 2;
+            start = 0;
         }
         if length == 0 || steps.len() == 1 {
             break;

@@ -137,7 +137,8 @@ impl Knowledge {
 
 /// Returns the string and bytes fields of a response to `rpc`, at any depth.
 pub(super) fn leaves(rpc: &str, response: &Value) -> Vec<Leaf> {
-    let (rpc, mut leaves) = (find_rpc(rpc), Vec::new());
+    let rpc = find_rpc(rpc);
+    let mut leaves = Vec::new();
     collect_leaves(&rpc.output(), response, &format!("${}", rpc.name()), &mut leaves);
     leaves
 }
@@ -158,7 +159,9 @@ fn collect_leaves(descriptor: &MessageDescriptor, message: &Value, prefix: &str,
                 (Kind::String | Kind::Bytes, Value::String(value)) => {
                     let options = field.options();
                     let is_secret = options.get_field_by_name("debug_redact").and_then(|value| value.as_bool());
-                    let (field, value, is_secret) = (name.to_owned(), value.clone(), is_secret == Some(true));
+                    let field = name.to_owned();
+                    let value = value.clone();
+                    let is_secret = is_secret == Some(true);
                     leaves.push(Leaf { variable, field, value, is_secret });
                 }
                 _ => {}

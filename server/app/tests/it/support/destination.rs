@@ -83,7 +83,8 @@ impl Destination {
 
 /// Reads all files below `root`, except those that are deleted meanwhile.
 pub(crate) fn read_files(root: &Path) -> Files {
-    let (mut files, mut pending) = (Files::new(), vec![root.to_owned()]);
+    let mut files = Files::new();
+    let mut pending = vec![root.to_owned()];
     while let Some(path) = pending.pop() {
         if let Ok(entries) = std::fs::read_dir(&path) {
             pending.extend(entries.flatten().map(|entry| entry.path()));

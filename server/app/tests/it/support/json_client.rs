@@ -112,7 +112,8 @@ impl JsonClient {
     /// Like [`Self::call`], but panics if the call fails. It waits for a node that has just started, for an election,
     /// and for a change to be propagated and protected.
     pub(crate) async fn must(&self, name: &str, request: &Value) -> Value {
-        let (started, request) = (Instant::now(), with_request_id(name, request));
+        let started = Instant::now();
+        let request = with_request_id(name, request);
         loop {
             match self.call(name, &request).await {
                 Err(refusal) if TRANSIENT_REASONS.contains(&refusal.reason) && started.elapsed() < WAIT_TIMEOUT => {

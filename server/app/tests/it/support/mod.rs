@@ -66,7 +66,8 @@ pub(crate) struct ClusterOptions {
 
 impl Default for ClusterOptions {
     fn default() -> Self {
-        let (backup, trust_domain) = (BackupSettings::default(), "test.chancery");
+        let backup = BackupSettings::default();
+        let trust_domain = "test.chancery";
         Self {
             size: 1,
             seal: SealKind::File,
@@ -171,7 +172,8 @@ impl Cluster {
             node
         };
         let nodes = (1..=size).map(node).collect();
-        let (operator_spki, cluster_key_hash) = (signer.spki_der(), SpkiHash([0; 32]));
+        let operator_spki = signer.spki_der();
+        let cluster_key_hash = SpkiHash([0; 32]);
         let mut cluster = Self { temp_dir: dir, nodes, operator, operator_spki, cluster_key_hash, shares: Vec::new() };
         cluster.nodes[0].start(None);
         let socket = cluster.nodes[0].dir.join("admin.sock");
@@ -236,7 +238,8 @@ impl Cluster {
     /// Starts the node that was restored into the slot, as a cluster with the same operator and pinned key as this one.
     pub(crate) fn start_restored(&self, NodeSlot(mut node, dir): NodeSlot) -> Self {
         node.start(None);
-        let (operator, operator_spki) = (self.operator.clone(), self.operator_spki.clone());
+        let operator = self.operator.clone();
+        let operator_spki = self.operator_spki.clone();
         let cluster_key_hash = self.cluster_key_hash;
         Self { temp_dir: dir, nodes: vec![node], operator, operator_spki, cluster_key_hash, shares: Vec::new() }
     }
@@ -292,7 +295,11 @@ impl Cluster {
 
     /// Like [`Self::add_learner`], but in the given site.
     pub(crate) async fn add_learner_in(&mut self, site: &str) -> usize {
-        self.add_configured_node(SealKind::File, |node| (node.learner, node.site) = (true, Some(site.to_owned()))).await
+        self.add_configured_node(SealKind::File, |node| {
+            node.learner = true;
+            node.site = Some(site.to_owned());
+        })
+        .await
     }
 
     async fn add_configured_node(&mut self, seal: SealKind, configure: impl FnOnce(&mut Node)) -> usize {
@@ -590,7 +597,8 @@ impl Cluster {
 
     /// Waits until there is a leader that reports itself as such, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
-        let (client, leader) = (self.client().await, std::sync::OnceLock::new());
+        let client = self.client().await;
+        let leader = std::sync::OnceLock::new();
         wait_until("a leader", || async {
             let status = client.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
             // The responding node names the previous leader until it hears from the next one.
@@ -781,7 +789,8 @@ pub(crate) async fn clear_waiting_period(client: &Client, key: &str) {
     let update = wire::UpdateNamespaceRequest { namespace, update_mask, ..Default::default() };
     client.namespaces().update(update).await.expect("changes");
     let update_mask = Some(prost_types::FieldMask { paths: vec!["waiting_period".to_owned()] });
-    let (name, waiting_period) = (key.to_owned(), zero);
+    let name = key.to_owned();
+    let waiting_period = zero;
     let update = proto::kms::v1::UpdateKeyRequest { name, update_mask, waiting_period, ..Default::default() };
     client.keys().update(update).await.expect("changes");
 }

@@ -126,7 +126,8 @@ impl Node {
 
     pub(super) fn start(&mut self, token: Option<String>) {
         capture_logs();
-        let (config, stop) = (self.config(), CancellationToken::new());
+        let config = self.config();
+        let stop = CancellationToken::new();
         self.kill();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.expect("build runtime");

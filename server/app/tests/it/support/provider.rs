@@ -44,7 +44,8 @@ impl TestProvider {
 
     /// Returns the claims of a new, valid token.
     pub(crate) fn claims(&self, subject: &str, audience: &str) -> Value {
-        let (issued, id) = (now().as_unix_seconds(), uuid::Uuid::now_v7().to_string());
+        let issued = now().as_unix_seconds();
+        let id = uuid::Uuid::now_v7().to_string();
         json!({
             "iss": self.url, "sub": subject, "aud": audience, "iat": issued, "exp": issued + 600, "jti": id, "org": "acme",
         })

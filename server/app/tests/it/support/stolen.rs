@@ -27,7 +27,8 @@ impl StolenNode {
     pub(crate) fn take(cluster: &Cluster, index: usize) -> Self {
         let copy = tempfile::tempdir().expect("create temp dir");
         copy_dir(&cluster.dir(index), copy.path());
-        let (cipher, mut replica) = (Arc::new(Cipher::of_node(cluster, index)), Replica::new(State::new()));
+        let cipher = Arc::new(Cipher::of_node(cluster, index));
+        let mut replica = Replica::new(State::new());
         let config = raft::Config::new(cipher.cluster, cipher.node, copy.path());
         raft::replay(&config, &mut replica, cipher.clone()).expect("the files open");
         Self { state: replica.state, cipher }
@@ -150,14 +151,16 @@ impl raft::RecordCipher for Cipher {
         let mut header: [u8; 45] = crypto::entropy::array();
         header[0] = 1;
         header[1..5].copy_from_slice(&self.roots[0].0.to_be_bytes());
-        let ((key, nonce), mut body) = (self.key(kind, &header).expect("has the root key"), plaintext.to_vec());
+        let (key, nonce) = self.key(kind, &header).expect("has the root key");
+        let mut body = plaintext.to_vec();
         key.seal(nonce, aad, &mut body).expect("encrypts");
         [header.as_slice(), &body].concat()
     }
 
     fn decrypt(&self, kind: FileKind, aad: &[u8], record: &[u8]) -> Result<Vec<u8>, RecordAuthError> {
         let (header, body) = record.split_first_chunk::<45>().ok_or(RecordAuthError)?;
-        let ((key, nonce), mut body) = (self.key(kind, header).ok_or(RecordAuthError)?, body.to_vec());
+        let (key, nonce) = self.key(kind, header).ok_or(RecordAuthError)?;
+        let mut body = body.to_vec();
         key.open(nonce, aad, &mut body).map_err(|_| RecordAuthError)?;
         Ok(body)
     }
@@ -202,7 +205,8 @@ impl raft::Machine for Replica {
     fn read_snapshot(&mut self, input: &mut dyn Read) -> io::Result<()> {
         let snapshot = state::read_snapshot(input).map_err(io::Error::other)?;
         if snapshot.index() > self.state.index() {
-            (self.state, self.has_skipped_entries) = (snapshot, true);
+            self.state = snapshot;
+            self.has_skipped_entries = true;
         }
         Ok(())
     }
@@ -211,7 +215,8 @@ impl raft::Machine for Replica {
 fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("creates");
     for entry in std::fs::read_dir(from).expect("lists").flatten() {
-        let (path, target) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let target = to.join(entry.file_name());
         if path.is_dir() {
             copy_dir(&path, &target);
         } else if path.is_file() {

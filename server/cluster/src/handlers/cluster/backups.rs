@@ -134,8 +134,8 @@ impl Query<ClusterFeature> for wire::ListBackupsRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListBackupsResponse, Detail), Refusal> {
         let settings = &context.node.config.backup;
-        let (size, after) =
-            (page::size(self.page_size)?, page::parse_token(&self.page_token, |text| Some(text.to_owned()))?);
+        let size = page::size(self.page_size)?;
+        let after = page::parse_token(&self.page_token, |text| Some(text.to_owned()))?;
         let config = settings.clone();
         let list_task = tokio::task::spawn_blocking(move || {
             let destination = Destination::open(&config).map_err(unusable_destination)?;

@@ -47,10 +47,12 @@ impl Query<ClusterFeature> for wire::GetExpiriesRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GetExpiriesResponse, Detail), Refusal> {
-        let (state, now) = (context.state.clone(), context.unsealed.now());
+        let state = context.state.clone();
+        let now = context.unsealed.now();
         let end = self.end_time.map_or(Ok(now.after(CREDENTIAL_EXPIRY_WARNING)), |end| time::time("end_time", &end))?;
         let scope = context.target.containing_namespace().cloned();
-        let (mut items, mut incomplete) = (Vec::<Expiry>::new(), BTreeSet::new());
+        let mut items = Vec::<Expiry>::new();
+        let mut incomplete = BTreeSet::new();
         if let Some(name) = &scope {
             state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         } else {
@@ -61,7 +63,8 @@ impl Query<ClusterFeature> for wire::GetExpiriesRequest {
             items.extend(credential_expiries(context, &probes).await?.into_iter().filter(|item| item.at < end));
         }
         let turn = context.unsealed.local::<Scans>().0.acquire(context.tenant()).await?;
-        let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
+        let unsealed = context.node.unsealed()?;
+        let caller = context.caller.clone();
         // Hidden items must not count toward the limit, which would reveal them. So authorize during the scan.
         let scan = move || {
             let _turn = turn;
@@ -135,7 +138,8 @@ fn first_of_each_kind(mut items: Vec<Expiry>, incomplete: &mut BTreeSet<ExpiryKi
 
 /// Returns what a person must renew, including the certificates in each node's configuration.
 async fn credential_expiries(context: &QueryContext<'_>, probes: &[NodeProbe<'_>]) -> Result<Vec<Expiry>, Refusal> {
-    let (state, now) = (context.state.clone(), context.unsealed.now());
+    let state = context.state.clone();
+    let now = context.unsealed.now();
     let mut items = tokio::task::spawn_blocking(move || state.expiries(now)).await.map_err(log_internal)?;
     for probe in probes {
         items.extend(probe.hello.iter().flat_map(|hello| &hello.certificate_expiries).map(|(setting, at)| {

@@ -61,7 +61,9 @@ impl Query<ClusterFeature> for wire::DrainNodeRequest {
     const REQUIRES_LEASE: bool = false;
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::DrainNodeResponse, Detail), Refusal> {
-        let (node, unsealed, id) = (context.node, context.unsealed, NodeId(self.node));
+        let node = context.node;
+        let unsealed = context.unsealed;
+        let id = NodeId(self.node);
         if id != unsealed.node {
             // The request could not be relayed to the node that it names.
             return Err(match unsealed.state().node(id) {

@@ -196,7 +196,8 @@ impl Query<ClusterFeature> for wire::WhoAmIRequest {
         let authentication = &context.caller.authentication;
         let groups = state.groups_of(principal, &authentication.external_groups);
         // A tenant can grant roles to any principal, and must not make this response too large for it.
-        let (mut counts, mut omitted_binding_count) = (std::collections::BTreeMap::<_, usize>::new(), 0);
+        let mut counts = std::collections::BTreeMap::<_, usize>::new();
+        let mut omitted_binding_count = 0;
         let mut bindings = state.active_bindings(principal, &groups, effective_time(state));
         bindings.retain(|binding| {
             let count = counts.entry(binding.scope.namespace().cloned()).or_default();
@@ -311,8 +312,11 @@ fn recovered_admins(state: &State) -> Vec<wire::Operator> {
 }
 
 fn node_status(state: &State, members: &Members, probe: &NodeProbe<'_>) -> wire::NodeStatus {
-    let (id, row, hello) = (probe.id, probe.row, probe.hello.as_ref());
-    let (info, placement) = (&row.info, row.placement.as_ref());
+    let id = probe.id;
+    let row = probe.row;
+    let hello = probe.hello.as_ref();
+    let info = &row.info;
+    let placement = row.placement.as_ref();
     let failure = hello.and_then(|hello| hello.destination_failure.as_ref());
     let own_authorities = state.authorities().filter(|authority| authority.node == id);
     // Prefer the active authority, then the newest.

@@ -92,7 +92,8 @@ impl Mutation<ClusterFeature> for wire::ConfirmTimeRequest {
 
 /// Returns the cluster's limits and their use.
 pub(crate) fn cluster_limits(state: &State) -> wire::ClusterLimits {
-    let (limits, used) = (state.limits(), state.limit_usage());
+    let limits = state.limits();
+    let used = state.limit_usage();
     let usage = |limit, used| Some(wire::LimitUsage { limit, used });
     wire::ClusterLimits {
         agents: usage(limits.agents, used.agents),

@@ -31,10 +31,11 @@ use crate::{ClusterFeature, manual_seal, seal};
 
 impl CustomRequest<ClusterFeature> for wire::UnsealRequest {
     async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
-        let (passphrase, share) =
-            (crypto::SecretBytes::from_vec(self.passphrase), crypto::SecretBytes::from_vec(self.share.into_bytes()));
+        let passphrase = crypto::SecretBytes::from_vec(self.passphrase);
+        let share = crypto::SecretBytes::from_vec(self.share.into_bytes());
         let secret = if share.is_empty() { UnsealInput::Passphrase(passphrase) } else { UnsealInput::Share(share) };
-        let (source, front_end) = (context.credentials.source, Some(context.credentials.front_end));
+        let source = context.credentials.source;
+        let front_end = Some(context.credentials.front_end);
         let origin = state::RequestOrigin { source, front_end, ..Default::default() };
         let control = node.local::<PhaseControl>();
         let (principal, local_permit, remote_turn) = if context.is_local() {

@@ -44,7 +44,8 @@ pub(crate) async fn request_unseal(node: Arc<Node>) {
     if peers.is_empty() || node.is_damaged() {
         return;
     }
-    let (mut backoff, mut logged) = (BACKOFF_INITIAL, BTreeSet::new());
+    let mut backoff = BACKOFF_INITIAL;
+    let mut logged = BTreeSet::new();
     while node.local::<PhaseControl>().peer_unseal_allowed() && matches!(node.phase(), Phase::Sealed(_)) {
         for peer in &mut peers {
             match unseal_via_peer(&node, &membership, peer).await {
@@ -83,7 +84,8 @@ async fn unseal_via_peer(node: &Arc<Node>, membership: &Membership, peer: &mut P
     let record =
         record.ok_or_else(|| Refusal::new(Reason::UnsealFailed, "seal.json is missing from the data directory"))?;
     let recipient = TransferRecipient::generate()?;
-    let (names, staged) = (record.root_ids(), record.staged());
+    let names = record.root_ids();
+    let staged = record.staged();
     let to_root_name = |(epoch, id): &(u32, RootId)| {
         let optional = staged == Some((*epoch, *id));
         RootKeyRef { epoch: *epoch, root_id: id.0.to_vec(), optional }

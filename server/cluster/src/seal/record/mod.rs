@@ -399,7 +399,8 @@ impl Slot {
 impl SealedRoot {
     /// Decrypts the root key. Returns `None` if `key` is wrong or the record was modified.
     fn decrypt(&self, cluster: ClusterId, key: &Secret<32>) -> Option<(u32, Secret<32>)> {
-        let (sealed, aad) = (::hex::decode(&self.sealed).ok()?, aad(cluster, self.epoch, RootId(self.id.0)));
+        let sealed = ::hex::decode(&self.sealed).ok()?;
+        let aad = aad(cluster, self.epoch, RootId(self.id.0));
         let decrypted = sealed_box::open(key, &aad, &sealed).ok()?;
         Some((self.epoch, Secret::from_slice(decrypted.expose())?))
     }

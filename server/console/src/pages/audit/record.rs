@@ -98,7 +98,8 @@ mod tests {
 
     #[test]
     fn only_a_matching_proof_is_shown_as_verified() {
-        let (first, second) = (leaf_hash(b"first"), leaf_hash(b"second"));
+        let first = leaf_hash(b"first");
+        let second = leaf_hash(b"second");
         let head = Head { log: LogName::Cluster, size: 2, root: Hash::node(first, second) };
         let is_verified = |leaf: &[u8], index: u64, hashes: &[Vec<u8>]| {
             let parts = verify(leaf, index, &head, hashes);

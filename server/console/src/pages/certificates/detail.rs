@@ -12,7 +12,8 @@ use crate::pages::navigation::{CERTIFICATES, parent};
 use crate::pages::view::{Cell, Field, Link, Part, Section, Tone, enum_name, short_name};
 
 pub(crate) async fn show(context: Context) -> Response {
-    let (namespace, serial) = (context.param("ns"), context.param("serial"));
+    let namespace = context.param("ns");
+    let serial = context.param("serial");
     let certificate = match fetch(&context).await {
         Ok(certificate) => certificate,
         Err(failure) => return Page::failed(CERTIFICATES, "Certificate", &failure).render(&context),
@@ -43,7 +44,8 @@ pub(crate) async fn show(context: Context) -> Response {
 
 /// Asks to confirm a revocation, and executes it.
 pub(crate) async fn revoke(context: Context) -> Response {
-    let (page, serial) = (href(&requested_name(&context)), context.param("serial"));
+    let page = href(&requested_name(&context));
+    let serial = context.param("serial");
     let mut failure = None;
     if context.is_post {
         match submit(&context).await {

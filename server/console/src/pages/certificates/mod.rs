@@ -23,7 +23,9 @@ const SELECTIONS: [(&str, &str); 4] =
 
 pub(crate) async fn list(context: Context) -> Response {
     let context = &context;
-    let (namespace, search, show) = (CERTIFICATES.namespace(context), context.param("q"), context.param("show"));
+    let namespace = CERTIFICATES.namespace(context);
+    let search = context.param("q");
+    let show = context.param("show");
     let now = context.session.now;
     let fetch = Listing::fetch(context, |page_token| {
         let request = ListCertificatesRequest {

@@ -16,7 +16,8 @@ pub(crate) async fn list(context: Context) -> Response {
     let context = &context;
     let namespace = CERTIFICATES.namespace(context);
     let fetch = Listing::fetch(context, |page_token| {
-        let (parent, filter) = (parent(&namespace), String::new());
+        let parent = parent(&namespace);
+        let filter = String::new();
         let request = ListCertificateProfilesRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         context.call(request).map_ok(|list| Listing { items: list.profiles, next: list.next_page_token })
     });

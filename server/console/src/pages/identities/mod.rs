@@ -20,7 +20,8 @@ use super::view::{Cell, Field, Form, Link, Part, Section, Tone, duration, short_
 
 pub(crate) async fn list_entries(context: Context) -> Response {
     let context = &context;
-    let (namespace, search) = (IDENTITIES.namespace(context), context.param("q"));
+    let namespace = IDENTITIES.namespace(context);
+    let search = context.param("q");
     let fetch = Listing::fetch(context, |page_token| {
         let filter = search_filter("spiffe_id", "", search);
         let request = ListEntriesRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter };

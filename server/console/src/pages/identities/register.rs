@@ -45,7 +45,8 @@ pub(crate) async fn show(context: Context) -> Response {
 }
 
 async fn submit(context: &Context, namespace: &str) -> Result<Entry, Failure> {
-    let (path, agent) = (workload::path(namespace, context.param("name")), context.param("agent"));
+    let path = workload::path(namespace, context.param("name"));
+    let agent = context.param("agent");
     let name = Some(context.param("entry")).filter(|name| !name.is_empty()).unwrap_or_else(|| short_name(&path));
     let name = EntryName::parse(name)
         .map_err(|error| Failure::invalid(Action::CreateEntry, format!("{error}. Enter a valid name in Entry name")))?;

@@ -42,7 +42,8 @@ struct Workload<'a> {
 }
 
 pub(crate) async fn show(context: Context) -> Response {
-    let (namespace, name) = (IDENTITIES.namespace(&context), context.param("workload"));
+    let namespace = IDENTITIES.namespace(&context);
+    let name = context.param("workload");
     let field = Field::search("workload", "Name or SPIFFE ID", name).required();
     let form = Form::filters(WORKLOAD_PATH, "Check").field(IDENTITIES.switcher(&context, "").await).field(field);
     let page = Page::detail(IDENTITIES, "Check a workload", "Why a workload has no identity, or was denied.");
@@ -99,7 +100,8 @@ impl<'a> Workload<'a> {
     async fn entries(&self) -> Result<Listing<Entry>, Failure> {
         let Self { context, namespace, .. } = self;
         let mut entries = Listing::fetch_all(|page_token| async move {
-            let (parent, filter) = (parent(namespace), self.filter());
+            let parent = parent(namespace);
+            let filter = self.filter();
             let request = ListEntriesRequest { parent, page_size: 1_000, page_token, filter };
             let list = context.call(request).await?;
             Ok(Listing { items: list.entries, next: list.next_page_token })
@@ -110,7 +112,8 @@ impl<'a> Workload<'a> {
     }
 
     async fn sections(&self) -> Result<Vec<Section>, Failure> {
-        let (Self { id, namespace, .. }, entries) = (self, self.entries().await?);
+        let Self { id, namespace, .. } = self;
+        let entries = self.entries().await?;
         let checks = join_all(entries.items.iter().take(ENTRIES_CHECKED).map(|entry| self.check_entry(entry)));
         let (revocations, responses, checks, denials) =
             futures::join!(self.revocations(), self.responses(), checks, self.denials());
@@ -160,7 +163,9 @@ impl<'a> Workload<'a> {
 
     /// Says why an entry gives no identity, or when it last did.
     async fn check_entry(&self, entry: &Entry) -> Result<Vec<Part>, Failure> {
-        let (name, namespace, now) = (short_name(&entry.name), &self.namespace, self.context.session.now);
+        let name = short_name(&entry.name);
+        let namespace = &self.namespace;
+        let now = self.context.session.now;
         if entry.state() == EntryState::Expired {
             return Ok(vec![
                 Part::notice(
@@ -175,7 +180,8 @@ impl<'a> Workload<'a> {
         if entry.state() != EntryState::Active || !self.allows(Action::SearchRecords) {
             return Ok(parts);
         }
-        let (resource, action) = (entry.name.clone(), Action::IssueSvid.as_str().to_owned());
+        let resource = entry.name.clone();
+        let action = Action::IssueSvid.as_str().to_owned();
         let records = self.search(SearchRequest { resource, action, page_size: 50, ..Default::default() }).await?;
         // An entry with variables also has the records of other IDs.
         let is_own = |id: &String| self.id == *id || self.id == entry.spiffe_id;
@@ -183,7 +189,8 @@ impl<'a> Workload<'a> {
         let expiry = latest.and_then(|record| record.detail.get("not_after_ms")?.parse().ok()).map(Time);
         parts.push(match (latest, expiry) {
             (Some(record), Some(expiry)) if expiry > now => {
-                let (agent, until) = (&record.principal, expiry.to_rfc3339());
+                let agent = &record.principal;
+                let until = expiry.to_rfc3339();
                 let text = format!(
                     "{agent} received an X.509-SVID at {}, valid until {until}. It gives it only to processes that \
                      match every selector.",
@@ -206,7 +213,9 @@ impl<'a> Workload<'a> {
 
     /// Says why no agent delivers an entry, or that its agent is silent.
     async fn check_agent(&self, entry: &Entry) -> Result<Vec<Part>, Failure> {
-        let (context, namespace, name) = (self.context, &self.namespace, &entry.parent_agent);
+        let context = self.context;
+        let namespace = &self.namespace;
+        let name = &entry.parent_agent;
         let is_orphaned = entry.state() == EntryState::Orphaned;
         let title = format!("No agent delivers entry {}", short_name(&entry.name));
         let orphaned = |text: String| Vec::from_iter(is_orphaned.then(|| Part::notice(Tone::Bad, &title, text)));
@@ -251,7 +260,8 @@ impl<'a> Workload<'a> {
             return Ok(Vec::new());
         }
         let listing = Listing::fetch_all(|page_token| async move {
-            let (parent, filter) = (parent(&self.namespace), self.filter());
+            let parent = parent(&self.namespace);
+            let filter = self.filter();
             let request = ListRevocationsRequest { parent, page_size: 1_000, page_token, filter };
             let list = self.context.call(request).await?;
             Ok(Listing { items: list.revocations, next: list.next_page_token })
@@ -262,7 +272,8 @@ impl<'a> Workload<'a> {
             let reason = if row.reason.is_empty() { String::new() } else { format!(" Reason: {}", row.reason) };
             let origin = format!("By {} at {}.{reason}", row.principal, rfc3339(row.create_time));
             if row.quarantined {
-                let (id, namespace) = (shell_quote(&row.spiffe_id), &self.namespace);
+                let id = shell_quote(&row.spiffe_id);
+                let namespace = &self.namespace;
                 parts.push(Part::notice(Tone::Bad, "Quarantined: it gets no SVIDs, and its calls are denied", origin));
                 parts.push(Part::Command(format!("chancery security identity release {id} --namespace {namespace}")));
             } else {
@@ -285,8 +296,9 @@ impl<'a> Workload<'a> {
         })
         .await?;
         let notices = listing.items.iter().map(|response| {
-            let (id, steps, end) =
-                (short_name(&response.name), response.steps.join(", "), rfc3339(response.expire_time));
+            let id = short_name(&response.name);
+            let steps = response.steps.join(", ");
+            let end = rfc3339(response.expire_time);
             let text = format!("Its steps are {steps}. It ends at {end}, or when it is undone under Responses.");
             Part::notice(Tone::Bad, &format!("Contained by automated response {id}"), text)
         });
@@ -370,7 +382,8 @@ async fn login_role(context: &Context, field: &str, value: &str) -> Result<Optio
 /// Explains a denial from its audit record (docs/spec/audit.md). `NOT_FOUND` also hides what the caller may not see.
 fn cause(record: &Record, action: &str) -> Cell {
     let detail = |name: &str| record.detail.get(name).map_or("", String::as_str);
-    let (policy, is_hidden) = (detail("policy"), record.reason == Reason::NotFound.as_str());
+    let policy = detail("policy");
+    let is_hidden = record.reason == Reason::NotFound.as_str();
     // A role only permits, so it is not the cause.
     if !(is_hidden || record.reason == Reason::PermissionDenied.as_str()) || policy.starts_with("roles/") {
         Cell::name(&record.reason).note(detail("cause"))

@@ -26,7 +26,8 @@ pub(crate) async fn create(context: Context) -> Response {
         }
     }
     let names: Vec<String> = algorithms().map(algorithm_name).collect();
-    let (name, period) = (context.field("name", "Name"), context.field("rotation_period", "Rotation period"));
+    let name = context.field("name", "Name");
+    let period = context.field("rotation_period", "Rotation period");
     let period = period.hint("Optional, for example 90d. Without it, the key does not rotate on a schedule.");
     let algorithm = Field::names("algorithm", "Algorithm", context.param("algorithm"), &names);
     let labels = Field::lines("labels", "Labels", context.param("labels"));
@@ -106,7 +107,9 @@ async fn create_key(context: &Context, namespace: &str) -> Result<Key, Failure> 
 
 /// Executes the change, and returns its result in words.
 async fn change_key(context: &Context, action: Action) -> Result<String, Failure> {
-    let (name, request_id, short) = (requested_name(context), context.request_id(), context.param("key"));
+    let name = requested_name(context);
+    let request_id = context.request_id();
+    let short = context.param("key");
     match action {
         Action::RotateKey => {
             let key = context.call(RotateKeyRequest { name, request_id, ..Default::default() }).await?;

@@ -21,7 +21,9 @@ use crate::pages::view::{Cell, Chart, Link, Part, Section, Tone, budget, capital
 const CHART_VERSIONS: usize = 6;
 
 pub(crate) async fn show(context: Context) -> Response {
-    let (namespace, title, name) = (context.param("ns"), context.param("key"), requested_name(&context));
+    let namespace = context.param("ns");
+    let title = context.param("key");
+    let name = requested_name(&context);
     let key = match context.call(GetKeyRequest { name: name.clone() }).await {
         Ok(key) => key,
         Err(failure) => return Page::failed(KEYS, title, &failure).render(&context),
@@ -149,7 +151,8 @@ async fn budgets(context: &Context, name: String) -> Option<Vec<Part>> {
 }
 
 async fn usage_and_versions(context: &Context, key: &Key) -> (Vec<Part>, Option<Vec<Part>>) {
-    let (parent, page_token) = (requested_name(context), context.param("page").to_owned());
+    let parent = requested_name(context);
+    let page_token = context.param("page").to_owned();
     let request = ListKeyVersionsRequest { parent, page_size: PAGE_SIZE, page_token, filter: String::new() };
     let list = match context.call(request).await {
         Ok(list) => list,
@@ -194,7 +197,8 @@ fn table(key: &Key, versions: &[KeyVersion]) -> Part {
         };
         let [protected, processed, refused] = operation_counts(version).map(Cell::number);
         let cause = Cell::text(capitalize(&enum_name(version.cause().as_str_name(), "ROTATION_CAUSE_")));
-        let (name, created) = (Cell::text(format!("v{}", version.version)), Cell::time(version.create_time));
+        let name = Cell::text(format!("v{}", version.version));
+        let created = Cell::time(version.create_time);
         [name, state, created, cause, protected, processed, refused]
     });
     let headers = ["Version", "State", "Created", "Cause", "Encrypted or signed", "Decrypted or verified", "Refused"];

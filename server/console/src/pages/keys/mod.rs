@@ -17,7 +17,8 @@ use super::view::{Cell, Field, Form, Link, Part, Section, Tone, enum_name, short
 
 pub(crate) async fn list(context: Context) -> Response {
     let context = &context;
-    let (namespace, search) = (KEYS.namespace(context), context.param("q"));
+    let namespace = KEYS.namespace(context);
+    let search = context.param("q");
     let fetch = Listing::fetch(context, |page_token| {
         let mut filter = search_filter("name", &format!("namespaces/{namespace}/keys/"), search);
         if filter != search {

@@ -30,7 +30,8 @@ struct Values {
 }
 
 pub(crate) async fn show(context: Context) -> Response {
-    let (title, name) = (format!("Try key {}", context.param("key")), requested_name(&context));
+    let title = format!("Try key {}", context.param("key"));
+    let name = requested_name(&context);
     let key = match context.call(GetKeyRequest { name: name.clone() }).await {
         Ok(key) => key,
         Err(failure) => return Page::failed(KEYS, &title, &failure).render(&context),
@@ -50,11 +51,15 @@ pub(crate) async fn show(context: Context) -> Response {
         signature: param("signature"),
         version: param("version"),
     };
-    let (mut result, mut failure) = (Vec::new(), None);
+    let mut result = Vec::new();
+    let mut failure = None;
     if let Some(action) = requested {
         match execute(&context, action, &mut values).await {
             Ok(parts) => result = parts,
-            Err(error) => (result, failure) = (error.parts(), Some(error)),
+            Err(error) => {
+                result = error.parts();
+                failure = Some(error);
+            }
         }
     }
     let sections = actions.map(|action| {
@@ -76,7 +81,8 @@ pub(super) fn actions(key: &Key) -> Option<[Action; 2]> {
 }
 
 fn form(context: &Context, action: Action, values: &Values) -> Form {
-    let (key, namespace) = (context.param("key"), context.param("ns"));
+    let key = context.param("key");
+    let namespace = context.param("ns");
     let form = |command: String| {
         context.change_form(action.name(), &format!("chancery {command} --namespace {namespace}"), None)
     };
@@ -100,7 +106,8 @@ fn form(context: &Context, action: Action, values: &Values) -> Form {
 
 /// Executes one operation and describes its result. Encrypting and signing fill in the other form.
 async fn execute(context: &Context, action: Action, values: &mut Values) -> Result<Vec<Part>, Failure> {
-    let (name, message) = (requested_name(context), values.message.clone().into_bytes());
+    let name = requested_name(context);
+    let message = values.message.clone().into_bytes();
     let invalid = |text: &str| Failure::invalid(action, text);
     let done = |verb: &str, version: u32, text: &str| {
         Part::notice(Tone::Good, &format!("{verb} with version {version}"), text)
@@ -116,7 +123,8 @@ async fn execute(context: &Context, action: Action, values: &mut Values) -> Resu
         }
         Action::Decrypt => {
             let ciphertext = decode(&values.ciphertext).map_err(|_| invalid("this is not a ciphertext"))?;
-            let (parent, pairs) = (parent(context.param("ns")), context.pairs("decryption_context", action)?);
+            let parent = parent(context.param("ns"));
+            let pairs = context.pairs("decryption_context", action)?;
             let request = DecryptRequest { parent, name, ciphertext, context: pairs, ..Default::default() };
             let DecryptResponse { plaintext, version, .. } = context.call(request).await?;
             match String::from_utf8(plaintext) {
@@ -127,7 +135,8 @@ async fn execute(context: &Context, action: Action, values: &mut Values) -> Resu
         Action::Sign => {
             let request = SignRequest { name, message, ..Default::default() };
             let SignResponse { signature, version, .. } = context.call(request).await?;
-            (values.signature, values.version) = (STANDARD.encode(signature), version.to_string());
+            values.signature = STANDARD.encode(signature);
+            values.version = version.to_string();
             vec![done("Signed", version, "The signature is now in the Verify form.")]
         }
         _ => {

@@ -16,7 +16,8 @@ pub(super) async fn section(context: &Context) -> Option<Section> {
         return None;
     }
     let calls = parents.into_iter().map(|parent| context.call(GetExpiriesRequest { parent, end_time: None }));
-    let (mut expiries, mut parts) = (Vec::<Expiry>::new(), Vec::new());
+    let mut expiries = Vec::<Expiry>::new();
+    let mut parts = Vec::new();
     for result in join_all(calls).await {
         match result {
             Ok(response) => {

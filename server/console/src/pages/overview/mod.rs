@@ -95,7 +95,8 @@ fn nodes(status: &Result<ClusterStatus, Failure>) -> Section {
 }
 
 fn health(status: &ClusterStatus) -> Cell {
-    let (healthy, total) = (status.nodes.iter().filter(|node| node.healthy).count(), status.nodes.len());
+    let healthy = status.nodes.iter().filter(|node| node.healthy).count();
+    let total = status.nodes.len();
     if status.leader == 0 {
         Cell::badge(Tone::Bad, "no leader").note("Changes fail until a majority of the voters is reachable.")
     } else if healthy < total {

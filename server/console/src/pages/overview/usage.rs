@@ -18,7 +18,8 @@ const ISSUED_SERIES: [(&str, usize); 3] = [("X.509-SVIDs", 0), ("JWT-SVIDs", 1),
 
 /// Returns both charts for the selected range, or else for the shortest range that shows all usage.
 pub(super) fn sections(context: &Context, status: &Result<SecurityStatus, Failure>) -> [Section; 2] {
-    let (now, usage) = (context.session.now, status.as_ref().map(|status| status.usage.as_slice()).unwrap_or_default());
+    let now = context.session.now;
+    let usage = status.as_ref().map(|status| status.usage.as_slice()).unwrap_or_default();
     let columns_ago = |counts: &UsageCounts, interval: Millis| {
         (now.0 / interval.0).saturating_sub(counts.start_time.map_or(now, time).0 / interval.0)
     };

@@ -31,7 +31,9 @@ pub(crate) async fn edit(context: Context) -> Response {
         Err(failure) => return target.failed(&failure),
     };
     let Some(action) = item.update_action() else { return not_found() };
-    let (title, back, settings) = (target.title(), target.href("view"), form_settings(&item));
+    let title = target.title();
+    let back = target.href("view");
+    let settings = form_settings(&item);
     // Unlike an etag, this exists for every kind, and survives a key's rotation.
     let version =
         digest(settings.iter().map(|setting| setting.text.as_str()).collect::<Value>().to_string().as_bytes());
@@ -51,7 +53,8 @@ pub(crate) async fn edit(context: Context) -> Response {
     let mut parts: Vec<Part> = owner_notice(&item).into_iter().collect();
 
     let is_current = context.is_post && context.param("version") == version;
-    let (mut failure, mut reviewed) = (None, String::new());
+    let mut failure = None;
+    let mut reviewed = String::new();
     match context.is_post.then(|| update(&context, &item, &settings, action)) {
         None => {}
         Some(Err(error)) => failure = Some(error),
@@ -88,7 +91,9 @@ pub(crate) async fn edit(context: Context) -> Response {
 /// Asks to confirm a change that needs no input, such as a deletion, and executes it.
 pub(crate) async fn confirm(context: Context) -> Response {
     let Some(target) = Target::of(&context) else { return not_found() };
-    let (kind, title, verb) = (target.kind, target.title(), context.param("verb"));
+    let kind = target.kind;
+    let title = target.title();
+    let verb = context.param("verb");
     let Some(&(label, action)) = kind.verbs.iter().find(|(label, _)| label.to_lowercase() == verb) else {
         return not_found();
     };
@@ -160,7 +165,8 @@ fn input<'a>(context: &'a Context, setting: &str) -> Option<&'a str> {
 }
 
 fn field(setting: &Setting, text: &str) -> Field {
-    let (name, label) = (format!("set-{}", setting.name), fields::label(&setting.name));
+    let name = format!("set-{}", setting.name);
+    let label = fields::label(&setting.name);
     let choices = setting.choices.iter().map(|choice| match choice.as_str() {
         "" => ("", "Not set"),
         "true" => ("true", "Yes"),
@@ -191,7 +197,8 @@ fn update(
 }
 
 async fn execute(target: &Target<'_>, action: Action) -> Result<(), Failure> {
-    let (context, name) = (target.context, display_name(target.kind, &target.ids));
+    let context = target.context;
+    let name = display_name(target.kind, &target.ids);
     if IRREVERSIBLE.contains(&action) && context.param("confirm") != name {
         return Err(Failure::invalid(action, format!("type {name} to confirm")));
     }
@@ -282,7 +289,8 @@ fn owner_notice(item: &Item) -> Option<Part> {
 
 /// Returns the equivalent of a verb on the command line.
 fn command(target: &Target<'_>, verb: &str) -> String {
-    let (mut words, namespace) = (vec![display_name(target.kind, &target.ids)], namespace_in(&target.ids));
+    let mut words = vec![display_name(target.kind, &target.ids)];
+    let namespace = namespace_in(&target.ids);
     if let [principal, _, scope] = *target.ids.as_slice() {
         words.insert(0, principal);
         match *scope.splitn(4, '/').collect::<Vec<_>>().as_slice() {

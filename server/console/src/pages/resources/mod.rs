@@ -41,7 +41,8 @@ pub(crate) async fn index(context: Context) -> Response {
 pub(crate) async fn list(context: Context) -> Response {
     let Some(kind) = requested_kind(&context).filter(|kind| kind.own_list.is_none()) else { return not_found() };
     let Some(&id) = kind.ids.first() else { return show(context).await };
-    let (context, area) = (&context, kind.area());
+    let context = &context;
+    let area = kind.area();
     let namespace = if area.extent == Extent::Cluster { String::new() } else { area.namespace(context) };
     let search = context.param("q");
     let searched = if kind.columns.starts_with("principal") { "principal" } else { id };
@@ -81,7 +82,8 @@ pub(crate) async fn show(context: Context) -> Response {
         Ok(item) => item,
         Err(failure) => return target.failed(&failure),
     };
-    let (kind, access) = (target.kind, &context.access);
+    let kind = target.kind;
+    let access = &context.access;
     let is_changeable =
         kind.read != Action::ListBindings || access.session_allows_binding(item.text("role"), item.text("scope"));
     let allows = |action: Action| is_changeable && access.allows(action, namespace_in(&target.ids));
@@ -119,7 +121,9 @@ impl<'a> Target<'a> {
     }
 
     async fn fetch(&self) -> Result<Item, Failure> {
-        let (context, kind, namespace) = (self.context, self.kind, namespace_in(&self.ids));
+        let context = self.context;
+        let kind = self.kind;
+        let namespace = namespace_in(&self.ids);
         let terms: Vec<_> = self.id_fields().iter().map(|(field, id)| format!("{field} = {}", quote(id))).collect();
         let filter = terms.join(" AND ");
         let page = |token: String| read(context, kind.read, list_request(kind, namespace, &filter, &token));

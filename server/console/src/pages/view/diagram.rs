@@ -100,7 +100,8 @@ impl Slot<'_> {
 /// Returns the edges to draw, in an order that stays the same while their counts grow. Edges that were only denied come
 /// last, so they are on top, and they are the ones that are reversed in a cycle.
 fn select(all_edges: &[ServiceEdge]) -> Vec<&ServiceEdge> {
-    let (mut names, mut edges) = (BTreeSet::new(), Vec::new());
+    let mut names = BTreeSet::new();
+    let mut edges = Vec::new();
     for edge in all_edges.iter().filter(|edge| edge.caller != edge.target) {
         let ends = [edge.caller.as_str(), edge.target.as_str()];
         if edges.len() < EDGES_MAX && names.len() + ends.iter().filter(|end| !names.contains(*end)).count() <= NODES_MAX
@@ -118,7 +119,8 @@ fn assign_layers<'a>(edges: &[&'a ServiceEdge]) -> BTreeMap<&'a str, usize> {
     // All nodes that must be to the left of each node.
     let mut ancestors: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for edge in edges {
-        let (caller, target) = (edge.caller.as_str(), edge.target.as_str());
+        let caller = edge.caller.as_str();
+        let target = edge.target.as_str();
         ancestors.entry(target).or_default();
         let mut inherited = ancestors.entry(caller).or_default().clone();
         if inherited.contains(target) {
@@ -143,7 +145,8 @@ fn assign_layers<'a>(edges: &[&'a ServiceEdge]) -> BTreeMap<&'a str, usize> {
 /// Returns the slots of an edge, from its caller to its target.
 fn route<'a>(edge: &'a ServiceEdge, layers: &BTreeMap<&str, usize>) -> Vec<Slot<'a>> {
     let end = |name: &'a str| Slot { layer: layers.get(name).copied().unwrap_or(0), name, passing_to: None };
-    let (from, to) = (end(&edge.caller), end(&edge.target));
+    let from = end(&edge.caller);
+    let to = end(&edge.target);
     let between = (from.layer + 1..to.layer).chain((to.layer + 1..from.layer).rev());
     let passing = between.map(|layer| Slot { layer, name: from.name, passing_to: Some(to.name) });
     [from].into_iter().chain(passing).chain([to]).collect()
@@ -154,7 +157,8 @@ fn route<'a>(edge: &'a ServiceEdge, layers: &BTreeMap<&str, usize>) -> Vec<Slot<
 fn stack<'a>(routes: &[Vec<Slot<'a>>]) -> (usize, BTreeMap<Slot<'a>, usize>) {
     let mut layers: BTreeMap<usize, BTreeMap<Slot<'a>, Vec<Slot<'a>>>> = BTreeMap::new();
     for (from, to) in routes.iter().flat_map(|route| route.iter().zip(route.iter().skip(1))) {
-        let (left, right) = (*from.min(to), *from.max(to));
+        let left = *from.min(to);
+        let right = *from.max(to);
         layers.entry(left.layer).or_default().entry(left).or_default();
         layers.entry(right.layer).or_default().entry(right).or_default().push(left);
     }
@@ -188,7 +192,8 @@ fn node(name: &str, is_contained: bool, x: usize, y: usize) -> Node {
         _ => (name.to_owned(), "Principal".to_owned(), "other"),
     };
     let (detail, class) = if is_contained { (format!("Contained · {detail}"), "contained") } else { (detail, class) };
-    let (label, detail) = (shorten(&label, LABEL_CHARS_MAX), shorten(&detail, LABEL_CHARS_MAX + 4));
+    let label = shorten(&label, LABEL_CHARS_MAX);
+    let detail = shorten(&detail, LABEL_CHARS_MAX + 4);
     Node { name: name.to_owned(), label, detail, class, x, y }
 }
 
@@ -197,7 +202,8 @@ fn curve(edge: &ServiceEdge, points: Vec<(usize, usize)>) -> Edge {
     let has_denials = edge.denied_count > 0;
     let mut path = String::new();
     for (index, (&(from_x, from_y), &(to_x, to_y))) in points.iter().zip(points.iter().skip(1)).enumerate() {
-        let (is_last, is_reversed) = (index + 2 == points.len(), to_x < from_x);
+        let is_last = index + 2 == points.len();
+        let is_reversed = to_x < from_x;
         let gap = if is_last { MARKER_LENGTH } else { 0 };
         let (from_x, to_x) =
             if is_reversed { (from_x, to_x + NODE_WIDTH + gap) } else { (from_x + NODE_WIDTH, to_x - gap) };
@@ -206,7 +212,8 @@ fn curve(edge: &ServiceEdge, points: Vec<(usize, usize)>) -> Edge {
             (true, false, true) => to_y + PORT_OFFSET,
             _ => to_y,
         };
-        let (command, middle) = (if index == 0 { 'M' } else { 'L' }, from_x.midpoint(to_x));
+        let command = if index == 0 { 'M' } else { 'L' };
+        let middle = from_x.midpoint(to_x);
         path += &format!("{command}{from_x} {from_y}C{middle} {from_y} {middle} {to_y} {to_x} {to_y}");
     }
     let calls = edge.allowed_count.saturating_add(edge.denied_count).max(1);
@@ -223,7 +230,8 @@ fn curve(edge: &ServiceEdge, points: Vec<(usize, usize)>) -> Edge {
 
 /// Replaces the middle of a text that is longer than `max` characters.
 fn shorten(text: &str, max: usize) -> String {
-    let (length, kept) = (text.chars().count(), (max - 1) / 2);
+    let length = text.chars().count();
+    let kept = (max - 1) / 2;
     if length <= max {
         return text.to_owned();
     }
@@ -255,7 +263,8 @@ mod tests {
 
     #[test]
     fn callers_precede_targets_and_a_denied_call_is_reversed() {
-        let (api, web) = ("spiffe://example.org/ns/pay/api", "spiffe://example.org/ns/pay/web");
+        let api = "spiffe://example.org/ns/pay/api";
+        let web = "spiffe://example.org/ns/pay/web";
         let denied = ServiceEdge { caller_contained: true, allowed_count: 0, denied_count: 1, ..edge(api, web) };
         let cards = "namespaces/pay/keys/cards";
         let diagram = Diagram::new(&[denied, edge(api, cards), edge(web, cards), edge(web, api), edge(web, web)]);

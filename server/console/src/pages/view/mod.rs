@@ -32,7 +32,8 @@ impl Section {
     /// Creates a card with a heading, which must be unique within the page.
     pub(crate) fn new(title: &str, parts: Vec<Part>) -> Self {
         let id = title.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-        let (title, description) = (title.to_owned(), String::new());
+        let title = title.to_owned();
+        let description = String::new();
         Self { id, title, description, class: "card", is_live: false, links: Vec::new(), parts }
     }
 
@@ -127,7 +128,8 @@ impl Part {
 
     /// Creates a warning with a list. Text between backticks is shown as code.
     pub(crate) fn warnings(title: &str, items: &[String]) -> Self {
-        let (title, items) = (title.to_owned(), items.iter().map(|item| capitalize(item)).collect());
+        let title = title.to_owned();
+        let items = items.iter().map(|item| capitalize(item)).collect();
         Self::Notice(Notice { tone: Tone::Warning, title, text: String::new(), items, is_alert: false })
     }
 

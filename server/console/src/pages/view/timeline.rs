@@ -104,7 +104,8 @@ impl Timeline {
         let height_of = |value: u64| u128::from(value) * HEIGHT / (2 * half);
         let pitch = 100.0 / columns.len().max(1) as f64;
         let columns = columns.into_iter().enumerate().map(|(index, (values, tooltip))| {
-            let (mut bars, mut top) = (Vec::new(), 0);
+            let mut bars = Vec::new();
+            let mut top = 0;
             for (color, value) in values.into_iter().filter(|(_, value)| *value > 0) {
                 let height = height_of(value).max(HEIGHT_MIN);
                 top += height;
@@ -150,7 +151,8 @@ mod tests {
 
     #[test]
     fn series_are_stacked_below_a_round_number() {
-        let (now, hour) = (Time(Millis::from_hours(24).0 + 5), Millis::from_hours(1));
+        let now = Time(Millis::from_hours(24).0 + 5);
+        let hour = Millis::from_hours(1);
         let timeline = Timeline::stacked("Calls", [("A", 0), ("B", 3)], &[[600, 480], [0, 1]], now, hour);
         assert_eq!(timeline.levels[2], (140, "1.2k".to_owned()));
         assert_eq!(timeline.columns[0].bars, [(0, 70, 70), (3, 126, 56)]);

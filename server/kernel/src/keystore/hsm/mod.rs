@@ -52,7 +52,8 @@ impl Hsm {
         key_type: IssuerKeyType,
         generate: bool,
     ) -> Result<Option<IssuerKey>, Refusal> {
-        let (name, access) = (label.to_owned(), if generate { Access::Write } else { Access::Read });
+        let name = label.to_owned();
+        let access = if generate { Access::Write } else { Access::Read };
         let found = self.call(move |config| {
             if name == config.key {
                 return Ok(Some(Err("has the label of the seal's key")));
@@ -76,7 +77,8 @@ impl Hsm {
 
     /// Returns a known key pair without contacting the HSM.
     pub(super) fn key(self: &Arc<Self>, label: &str, key_type: IssuerKeyType, spki: Vec<u8>) -> IssuerKey {
-        let (hsm, label) = (Arc::clone(self), label.to_owned());
+        let hsm = Arc::clone(self);
+        let label = label.to_owned();
         let sign = move |digest: Vec<u8>| {
             let name = label.clone();
             let signature = hsm.call(move |config| {
@@ -118,7 +120,9 @@ mod tests {
 
     #[test]
     fn hung_call_times_out_and_later_calls_fail_until_it_returns() {
-        let (module, pin_file, selector) = ("module".into(), "pin".into(), TokenSelector::Slot(0));
+        let module = "module".into();
+        let pin_file = "pin".into();
+        let selector = TokenSelector::Slot(0);
         let hsm = Hsm::new(Some(Pkcs11Config { module, selector, key: String::new(), pin_file }));
         let (release, hang) = mpsc::channel::<()>();
         assert!(hsm.call(move |_| Ok(hang.recv())).is_err());

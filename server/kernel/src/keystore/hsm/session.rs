@@ -39,7 +39,8 @@ pub(super) fn with_session<T>(
     work: impl FnOnce(&Session) -> Result<T, HsmError>,
 ) -> Result<T, HsmError> {
     let mut module = MODULE.lock();
-    (module.connection, module.rejected_pin) = (None, None);
+    module.connection = None;
+    module.rejected_pin = None;
     let connection = module.connect(config, access)?;
     work(&connection.session)
 }
@@ -111,7 +112,8 @@ impl Drop for Context {
 
 impl Module {
     fn connect(&mut self, config: &Pkcs11Config, access: Access) -> Result<Connection, HsmError> {
-        let (module, pin_file) = (config.module.display(), config.pin_file.display());
+        let module = config.module.display();
+        let pin_file = config.pin_file.display();
         let modified = config.pin_file.metadata().and_then(|metadata| metadata.modified()).ok();
         if modified.is_some() && modified == self.rejected_pin {
             return Err(HsmError(format!("the HSM rejected the PIN in `{pin_file}`: write the right one to the file")));

@@ -140,7 +140,8 @@ impl Accounts {
 impl Account {
     pub(super) fn open_stream(&self) -> Result<StreamPermit, Excess> {
         let already_open = self.open_streams.fetch_add(1, Ordering::Relaxed);
-        let (permit, (limit, max)) = (StreamPermit(Arc::clone(&self.open_streams)), self.streams_max);
+        let permit = StreamPermit(Arc::clone(&self.open_streams));
+        let (limit, max) = self.streams_max;
         if max == 0 || already_open < max { Ok(permit) } else { Err((limit, max, STREAM_RETRY_DELAY)) }
     }
 }
@@ -177,7 +178,8 @@ mod tests {
 
     #[test]
     fn table_is_bounded_and_drops_idle_accounts() {
-        let (accounts, none) = (Accounts::new(LimitValues::new()), LimitValues::new());
+        let accounts = Accounts::new(LimitValues::new());
+        let none = LimitValues::new();
         let size = || accounts.shards.iter().map(|shard| shard.read().len()).sum::<usize>();
         let namespace = NamespaceName::parse("pay").ok();
         for number in 0..40_000 {

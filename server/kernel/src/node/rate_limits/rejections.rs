@@ -50,7 +50,8 @@ impl RejectionCounter {
         if counters.len() >= COUNTERS_MAX && !counters.contains_key(&key) {
             key = (key.0, None, None);
         }
-        let (reason, latest) = (rejection.refusal.reason, (call.action, call.source));
+        let reason = rejection.refusal.reason;
+        let latest = (call.action, call.source);
         let first = || Counter { calls: 0, due: Instant::now() + FIRST_RECORD_DELAY, reason, latest };
         let counter = counters.entry(key).or_insert_with(first);
         counter.calls = counter.calls.saturating_add(1);
@@ -59,7 +60,8 @@ impl RejectionCounter {
 
     /// Returns an event for each counter that is due, or for all of them if `is_final`, and resets those counters.
     pub(crate) fn take(&self, node: NodeId, at: Time, is_final: bool) -> Vec<Event> {
-        let (now, mut events) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut events = Vec::new();
         self.0.lock().retain(|(limit, namespace, principal), counter| {
             if now < counter.due && !is_final {
                 return true;
@@ -67,7 +69,8 @@ impl RejectionCounter {
             if counter.calls == 0 {
                 return false;
             }
-            let (principal, namespace) = (principal.clone().unwrap_or(Principal::Node(node)), namespace.as_ref());
+            let principal = principal.clone().unwrap_or(Principal::Node(node));
+            let namespace = namespace.as_ref();
             let mut event = Event::allowed(at, principal, counter.latest.0);
             event.outcome = Outcome::Fail(counter.reason);
             event.source = counter.latest.1;

@@ -20,7 +20,8 @@ fn admit_with(
     action: Action,
     edit: impl FnOnce(&mut Call<'_>),
 ) -> Result<Admission, &'static str> {
-    let (principal, overrides) = (Principal::parse(principal).expect("valid principal"), LimitValues::new());
+    let principal = Principal::parse(principal).expect("valid principal");
+    let overrides = LimitValues::new();
     let mut call = Call {
         principal: &principal,
         action,

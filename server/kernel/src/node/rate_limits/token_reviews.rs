@@ -36,7 +36,8 @@ impl TokenReviewLimiter {
     /// # Errors
     /// Charges nothing, and returns how long to wait.
     pub fn acquire(&self, address: Option<SocketAddr>) -> Result<(), Duration> {
-        let (source, now) = (to_source(address), Instant::now());
+        let source = to_source(address);
+        let now = Instant::now();
         let mut full_at = self.full_at.lock();
         let until_full = full_at.get(&source).map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
         let refill_time = until_full.saturating_add(REFILL_INTERVAL);

@@ -171,7 +171,8 @@ async fn record_unknown_outcome(
     mut caller: Caller,
     refusal: Refusal,
 ) -> Result<Response<Vec<u8>>, Refusal> {
-    let (state, target) = (unsealed.state(), message.target(&caller).ok());
+    let state = unsealed.state();
+    let target = message.target(&caller).ok();
     // The leader may not have applied the rate limits, and this record must not bypass them.
     let admitted = admit_mutation(scope.node, unsealed, state, &mut caller, &message, target.as_ref(), Cost::default());
     if admitted.await.is_err() {
@@ -204,7 +205,8 @@ pub(in crate::pipeline) async fn execute(
         if matches!(caller.principal, types::Principal::Agent(_)) {
             return Ok((response, 0));
         }
-        let (request_id, result) = (key.ok().map(|key| key.id), Ok((response, Detail::new().count("changed", 0))));
+        let request_id = key.ok().map(|key| key.id);
+        let result = Ok((response, Detail::new().count("changed", 0)));
         return Ok((scope.finish(unsealed, &caller, target.as_ref().ok(), request_id, result).await?, 0));
     }
     // `apply` builds the record of a change from the request's fields, so the request's size is the estimate. Charge it
@@ -245,7 +247,8 @@ pub(in crate::pipeline) async fn evaluate(
     mut caller: Caller,
     validates: bool,
 ) -> Result<Vec<u8>, Refusal> {
-    let (mut message, state) = (message.with_dry_run(), unsealed.state());
+    let mut message = message.with_dry_run();
+    let state = unsealed.state();
     let target = &message.target(&caller)?;
     unsealed.policies.compile(&state, target.containing_namespace()).await;
     authorize_mutation(unsealed, &state, &mut caller, &message, target)?;

@@ -53,7 +53,8 @@ pub struct Plans {
 
 impl Default for Plans {
     fn default() -> Self {
-        let (calls, steps) = (FairSemaphore::new("plans", None, 1), FairSemaphore::new("plans", Some(2), 1));
+        let calls = FairSemaphore::new("plans", None, 1);
+        let steps = FairSemaphore::new("plans", Some(2), 1);
         Self { find_operation: OnceLock::new(), calls, steps }
     }
 }
@@ -68,7 +69,8 @@ impl Query<()> for wire::ValidatePlanRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ValidatePlanResponse, Detail), Refusal> {
-        let (state, now) = (&context.state, effective_time(&context.state));
+        let state = &context.state;
+        let now = effective_time(&context.state);
         let validator = Validator { node: context.node, unsealed: context.unsealed, state, caller: context.caller };
         let (check, errors) = validator.run(&self.steps, None).await?;
         let matches = |void: bool| check.matches.iter().filter(move |(_, is_void)| *is_void == void).map(|(id, _)| *id);
@@ -115,12 +117,14 @@ impl Validator<'_> {
         let Self { node, unsealed, state, caller } = self;
         ApprovalStep::check_size(steps.iter().map(|step| step.request.len()))?;
         // No tenant may keep an admin or a deployer waiting.
-        let (plans, tenant) =
-            (node.local::<Plans>(), (!is_privileged(state, caller)).then(|| caller.tenant(state, None)));
+        let plans = node.local::<Plans>();
+        let tenant = (!is_privileged(state, caller)).then(|| caller.tenant(state, None));
         let _call = OptionFuture::from(tenant.clone().map(|tenant| plans.calls.acquire(tenant))).await.transpose()?;
-        let (keyring, at) = (unsealed.keyring.for_dry_run(), unsealed.now());
+        let keyring = unsealed.keyring.for_dry_run();
+        let at = unsealed.now();
         let request_id = RequestId(generate_request_id(at).into_bytes());
-        let (mut check, mut errors) = (PlanCheck::new(state, steps.len(), effective_time(state)), Vec::new());
+        let mut check = PlanCheck::new(state, steps.len(), effective_time(state));
+        let mut errors = Vec::new();
         for (index, step) in (0_u32..).zip(steps) {
             let _permit =
                 OptionFuture::from(tenant.clone().map(|tenant| plans.steps.acquire(tenant))).await.transpose()?;

@@ -209,7 +209,8 @@ impl<'a> Admitted<'a> {
     }
 
     fn context(self, state: &'a State, prepared: Prepared) -> MutationContext<'a> {
-        let (keyring, policies) = (&self.unsealed.keyring, &self.unsealed.policies);
+        let keyring = &self.unsealed.keyring;
+        let policies = &self.unsealed.policies;
         MutationContext { state, keyring, policies, caller: self.caller, request_id: self.key.id, prepared }
     }
 
@@ -330,9 +331,11 @@ impl<'a> Charged<'a> {
     /// because its entry is still in flight.
     async fn propose(self, turns: Turns) -> Result<(Applied<'a>, Turns), ProposalError> {
         let Built { request, proposal } = self.0;
-        let (is_revocation, durability) = (proposal.command.requires_fence(), proposal.durability());
+        let is_revocation = proposal.command.requires_fence();
+        let durability = proposal.durability();
         let adds_key_material = proposal.command.adds_key_material();
-        let (unsealed, _span) = (request.node.unsealed().map_err(|_| no_leader())?, trace::child("commit"));
+        let unsealed = request.node.unsealed().map_err(|_| no_leader())?;
+        let _span = trace::child("commit");
         let in_flight = turns.join_in_flight(&unsealed).await;
         let task = tokio::spawn(async move {
             let _in_flight = in_flight;

@@ -40,7 +40,8 @@ impl Turns {
 
     /// Waits for the revocations ahead of this one, and for the changes that have paused them.
     pub(super) async fn enter_revocation_gate(&mut self, unsealed: &UnsealedNode) {
-        (self.pause, self.alone) = (None, None);
+        self.pause = None;
+        self.alone = None;
         self.revocation = Some(unsealed.revocation_gate.enter().await);
     }
 

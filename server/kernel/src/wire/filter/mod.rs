@@ -70,12 +70,15 @@ pub fn list_page<M: prost::Message, K>(
     }
     let filter = Filter::new(filter, message)?;
     let mut page = Page { items: Vec::new(), next: after };
-    let (mut scanned, mut remaining_bytes, started) = (0, LIST_PAGE_BYTES, Instant::now());
+    let mut scanned = 0;
+    let mut remaining_bytes = LIST_PAGE_BYTES;
+    let started = Instant::now();
     // Limit the work per call so that it cannot starve other tasks, especially Raft. A page may end early, with a
     // cursor.
     while page.items.len() < size && scanned < FILTER_SCAN_MAX {
+        let after = page.next.as_ref();
         // Fetch no more items than the page can hold, because the next page starts where this batch ends.
-        let (after, batch_size) = (page.next.as_ref(), (size - page.items.len()).min(SCAN_BATCH_SIZE));
+        let batch_size = (size - page.items.len()).min(SCAN_BATCH_SIZE);
         let fetch_single = || page.items.is_empty().then(|| fetch(after, 1));
         let Some(batch) = fetch_within_bytes(&fetch, after, batch_size, remaining_bytes).or_else(fetch_single) else {
             break;
@@ -137,7 +140,9 @@ impl Filter {
 impl Predicate {
     fn new(message: &MessageDescriptor, comparison: &Comparison) -> Result<Self, Refusal> {
         let Comparison { field: name, operator, value } = comparison;
-        let (mut path, mut current, mut key) = (Vec::new(), message.clone(), None);
+        let mut path = Vec::new();
+        let mut current = message.clone();
+        let mut key = None;
         let mut rest = name.as_str();
         loop {
             let (first, remainder) =
@@ -152,7 +157,8 @@ impl Predicate {
                     break;
                 }
                 (Some(remainder), Kind::Message(inner)) if !field.is_list() && !is_well_known(&inner) => {
-                    (current, rest) = (inner, remainder);
+                    current = inner;
+                    rest = remainder;
                 }
                 _ => return Err(unknown_field_error(&current, name)),
             }
@@ -424,7 +430,9 @@ mod tests {
         size: usize,
         fetch: impl Fn(Option<&u32>, usize) -> Page<kms::Key, u32>,
     ) -> (Vec<u32>, u32) {
-        let (mut found, mut after, mut pages) = (Vec::new(), None, 0);
+        let mut found = Vec::new();
+        let mut after = None;
+        let mut pages = 0;
         loop {
             let page = list_page(filter, KEY, size, after, &fetch).expect("fits");
             found.extend(page.items.iter().map(|key| key.primary_version));

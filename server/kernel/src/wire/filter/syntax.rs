@@ -188,7 +188,8 @@ impl<'a> Parser<'a> {
             self.position += length;
             return Ok(value);
         };
-        let (mut value, mut escaped) = (String::new(), false);
+        let mut value = String::new();
+        let mut escaped = false;
         for (at, next) in rest.char_indices().skip(1) {
             match next {
                 '\\' if !escaped => escaped = true,

@@ -112,7 +112,8 @@ pub(crate) fn revoke_where(ctx: &mut ApplyContext<'_>, matches: impl Fn(&TokenId
 
 /// Returns a token or secret ID, and all tokens that were obtained through it.
 pub(crate) fn with_descendants(state: &State, id: TokenId) -> Vec<TokenId> {
-    let (mut ids, mut next) = (vec![id], 0);
+    let mut ids = vec![id];
+    let mut next = 0;
     while let Some(parent) = ids.get(next).copied() {
         ids.extend(state.indexes().access_tokens.children(parent));
         next += 1;
@@ -301,7 +302,9 @@ impl State {
                 format!("the credential for this {what} was already used or is no longer valid: get a new one");
             return refuse(Reason::TokenRejected, message);
         }
-        let (mut of_principal, mut of_tenant, mut total) = (0_usize, 0_usize, 0_usize);
+        let mut of_principal = 0_usize;
+        let mut of_tenant = 0_usize;
+        let mut total = 0_usize;
         let rows = self.access_token_table().iter().filter(|(id, row)| !row.is_evictable() && !is_replaced(id, row));
         for (_, row) in rows.filter(|(_, row)| row.grant.kind() == kind && self.time() < row.prune_time()) {
             of_principal += usize::from(row.grant.principal == grant.principal);
@@ -443,7 +446,8 @@ fn extend_secret_id(ctx: &mut ApplyContext<'_>, origin: &TokenOrigin) {
     let Some(mut row) = ctx.state.access_token(id).cloned() else { return };
     let Some(renewal) = row.renewal.filter(|_| row.is_active(now)) else { return };
     let expires = row.grant.expires.max(now.after(renewal.ttl));
-    (row.grant.expires, row.renewal) = (expires, Some(Renewal { last: now, ..renewal }));
+    row.grant.expires = expires;
+    row.renewal = Some(Renewal { last: now, ..renewal });
     ctx.audit_text("secret_id_expires", &expires.to_rfc3339());
     ctx.state.put_access_token(*id, row);
 }
@@ -458,7 +462,8 @@ fn check_own(ctx: &ApplyContext<'_>, grant: &TokenGrant) -> Result<(), Refusal> 
 /// Deletes the old rows. Creating a token does this, so their number is bounded without a background task.
 fn prune(ctx: &mut ApplyContext<'_>) {
     // An unconfirmed clock jump counts only if the table is full, and only for tokens that need no admin to replace.
-    let (earliest, is_full) = (ctx.state.earliest_time(), ctx.state.access_token_table().len() >= ACCESS_TOKENS_MAX);
+    let earliest = ctx.state.earliest_time();
+    let is_full = ctx.state.access_token_table().len() >= ACCESS_TOKENS_MAX;
     let is_replaceable = |id: &TokenId| ctx.state.access_token(id).is_some_and(|row| !row.grant.kind().is_long_lived());
     let last = if is_full { ctx.now } else { earliest };
     let due = ctx.state.indexes().access_tokens.prune_times.iter().take_while(|(time, _)| *time <= last);

@@ -332,13 +332,12 @@ fn create_request(
     let bytes = ApprovalStep::check_size(steps.iter().map(|step| step.request.len()))?;
     let change_hash = ApprovalStep::hash_all(steps);
     ctx.audit_text("change_sha256", &hex(&change_hash));
-    let (actor, table) = (ctx.actor, ctx.state.approval_table());
+    let actor = ctx.actor;
+    let table = ctx.state.approval_table();
     let is_replaced = |id: &Revision, row: &PendingChange| row.requester == *actor && replaces.contains(id);
     let pending = table.iter().filter(|(id, row)| is_pending(ctx.state, row, ctx.leader_time) && !is_replaced(id, row));
-    let (own, same_kind): (Vec<_>, Vec<_>) = (
-        pending.clone().filter(|(_, row)| row.requester == *actor).collect(),
-        pending.filter(|(_, row)| row.kind == kind).collect(),
-    );
+    let own: Vec<_> = pending.clone().filter(|(_, row)| row.requester == *actor).collect();
+    let same_kind: Vec<_> = pending.filter(|(_, row)| row.kind == kind).collect();
     let is_same = |row: &PendingChange| (row.change_hash, row.is_plan, row.completed) == (change_hash, is_plan, 0);
     if let Some((approval_id, _)) = own.iter().find(|(_, row)| is_same(row)) {
         return Ok(Reply::Approval(**approval_id));
@@ -457,7 +456,8 @@ pub(crate) fn reset_signatures(ctx: &mut ApplyContext<'_>, applied: Action) {
         // If the steps can be sent one by one, there is only one, or all of them only create things.
         if row.next_hash.is_none() || !ctx.state.approval_steps(*id).take(1).all(|step| is_unaffected(step.action)) {
             count += row.signatures.len() as u64;
-            let (signatures, reset) = (BTreeMap::new(), Some(ctx.revision));
+            let signatures = BTreeMap::new();
+            let reset = Some(ctx.revision);
             ctx.state.put_approval(*id, PendingChange { signatures, reset, ..row.clone() });
         }
     }

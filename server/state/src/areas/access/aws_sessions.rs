@@ -88,7 +88,8 @@ fn record(ctx: &mut ApplyContext<'_>, key: Principal) {
     if table.len() > AWS_REVOCATIONS_MAX
         && let Some((key, entry)) = table.iter().filter(|(key, _)| **key != EVERYONE).min_by_key(|(_, entry)| **entry)
     {
-        let (key, entry) = (key.clone(), *table.get(&EVERYONE).unwrap_or(entry).max(entry));
+        let key = key.clone();
+        let entry = *table.get(&EVERYONE).unwrap_or(entry).max(entry);
         ctx.state.remove_aws_revocation(&key);
         ctx.state.put_aws_revocation(EVERYONE, entry);
     }

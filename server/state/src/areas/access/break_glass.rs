@@ -71,7 +71,8 @@ pub(crate) fn recover(
     checks::capacity("operators", ctx.state.operator_table().len(), OPERATORS_MAX + RECOVERY_RESERVE)?;
     let bindings_max = ctx.state.limits().bindings as usize + RECOVERY_RESERVE;
     checks::capacity("role bindings", ctx.state.binding_table().len(), bindings_max)?;
-    let (now, revision) = (ctx.now, ctx.revision);
+    let now = ctx.now;
+    let revision = ctx.revision;
     ctx.state.put_operator(
         name.clone(),
         Operator { spki, enrolled: now, renewed: None, expires, revoked: None, suspended_until: None, revision },

@@ -86,7 +86,8 @@ impl State {
     /// group at its identity provider. `external_groups` is the groups claim of a user's credential.
     #[must_use]
     pub fn groups_of(&self, principal: &Principal, external_groups: &BTreeSet<String>) -> BTreeSet<GroupName> {
-        let (memberships, mut groups) = (&self.indexes().memberships, BTreeSet::new());
+        let memberships = &self.indexes().memberships;
+        let mut groups = BTreeSet::new();
         if memberships.is_empty() {
             return groups;
         }

@@ -156,7 +156,8 @@ fn set(ctx: &mut ApplyContext<'_>, name: &IdentityProviderName, provider: &Provi
             lowercase_users(ctx, name);
         }
     }
-    let (revision, updated) = (ctx.revision, ctx.now);
+    let revision = ctx.revision;
+    let updated = ctx.now;
     ctx.state.put_identity_provider(
         name.clone(),
         IdentityProvider { config: provider, revision, set_revision: revision, updated, fetch_error: None },

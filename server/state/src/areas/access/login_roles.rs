@@ -223,7 +223,8 @@ fn check_settings(state: &State, name: &LoginRoleName, settings: &LoginRoleSetti
 
 /// Returns a role's settings for its audit records.
 fn values(settings: &LoginRoleSettings) -> Values {
-    let (method, jwt) = (settings.method.as_ref(), settings.jwt());
+    let method = settings.method.as_ref();
+    let jwt = settings.jwt();
     let conditions = jwt.map(|jwt| &jwt.conditions);
     let lifetimes = match settings.token_max_ttl {
         Some(max) => Values::new().count("token_ttl_ms", settings.token_ttl.0).count("token_max_ttl_ms", max.0),

@@ -137,7 +137,8 @@ impl MeshFeed {
         namespaces: &BTreeSet<NamespaceName>,
     ) -> Result<Vec<u8>, Refusal> {
         let snapshot = Some(snapshot).filter(|_| !namespaces.is_empty());
-        let (old, new) = (self.snapshot.as_deref().unwrap_or(&EMPTY), snapshot.map_or(&*EMPTY, Arc::as_ref));
+        let old = self.snapshot.as_deref().unwrap_or(&EMPTY);
+        let new = snapshot.map_or(&*EMPTY, Arc::as_ref);
         // An agent denies the traffic of a namespace whose policies it lacks.
         let released = namespaces.iter().filter(|name| new.state.quarantine(name).is_none());
         let parents: BTreeSet<_> = released.cloned().map(Some).chain(snapshot.map(|_| None)).collect();
@@ -152,7 +153,9 @@ impl MeshFeed {
             if parts.is_empty() { self.has_postures } else { parents.iter().any(|key| new.policies(key.as_ref()).1) };
         parts.extend(new.common_since(old, self.agent.as_ref()));
 
-        let (old, new, mut own) = (&old.state, &new.state, Vec::new());
+        let old = &old.state;
+        let new = &new.state;
+        let mut own = Vec::new();
         if let Some(agent) = &self.agent
             && new.response_table().sum() != old.response_table().sum()
         {
@@ -170,8 +173,10 @@ impl MeshFeed {
         }
         parts.extend((!own.is_empty()).then(|| encode(&own)));
         let json = join(parts)?;
-        (self.snapshot, self.parents) = (snapshot.cloned(), parents);
-        (self.has_postures, self.has_new_response) = (has_postures, has_new_response);
+        self.snapshot = snapshot.cloned();
+        self.parents = parents;
+        self.has_postures = has_postures;
+        self.has_new_response = has_new_response;
         Ok(json)
     }
 }

@@ -108,7 +108,8 @@ pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: Spki
     // Re-enrolling a valid operator with the same key grants no new access.
     let same_key = old.as_ref().filter(|old| old.spki == spki);
     let was_valid = same_key.is_some_and(|old| old.revoked.is_none() && old.expires > ctx.now);
-    let (is_same_key, suspended_until) = (same_key.is_some(), same_key.and_then(|old| old.suspended_until));
+    let is_same_key = same_key.is_some();
+    let suspended_until = same_key.and_then(|old| old.suspended_until);
     let old_values = old.as_ref().map(values).unwrap_or_default();
     if let Some(old) = old.filter(|old| old.spki != spki) {
         ctx.state.put_revoked_spki(old.spki, principal.clone());

@@ -199,7 +199,8 @@ pub(super) fn rename_principals(ctx: &mut ApplyContext<'_>, renamed: impl Fn(&Pr
     ctx.audit_count("roles_renamed", moved.len() as u64);
     for (principal, old, row) in moved {
         remove(ctx, &old);
-        let (new, end) = (Binding { principal, ..old }, |row: &RoleGrant| row.expires.unwrap_or(Time::NEVER));
+        let new = Binding { principal, ..old };
+        let end = |row: &RoleGrant| row.expires.unwrap_or(Time::NEVER);
         if ctx.state.role_grant(&new).is_none_or(|other| end(other) < end(&row)) {
             ctx.state.put_binding(new, RoleGrant { revision: ctx.revision, ..row });
         }

@@ -272,7 +272,8 @@ fn put_group(
         );
         return refuse(Reason::AlreadyExists, message);
     }
-    let (mut added, mut unknown) = (Vec::new(), 0);
+    let mut added = Vec::new();
+    let mut unknown = 0;
     for member in change.add.difference(&change.remove) {
         match ctx.state.scim_user(provider, member) {
             None => unknown += 1,
@@ -307,7 +308,8 @@ fn put_group(
     ctx.audit_nonzero("unknown_members", unknown);
     if is_renamed {
         ctx.bump_global_revision();
-        let (from, to) = (mapping(provider, old), mapping(provider, &new));
+        let from = mapping(provider, old);
+        let to = mapping(provider, &new);
         groups::rename_members(ctx, |member| (*member == from).then(|| to.clone()));
     }
     ctx.audit_changes(&group_values(old), &group_values(&new));
@@ -428,7 +430,8 @@ mod tests {
 
     #[test]
     fn memberships_are_limited_but_can_be_removed() {
-        let (mut state, provider) = (State::new(), IdentityProviderName::parse("corp").expect("valid name"));
+        let mut state = State::new();
+        let provider = IdentityProviderName::parse("corp").expect("valid name");
         for id in ["a", "b", "c"] {
             state.put_scim_user((provider.clone(), id.to_owned()), ScimUser::default());
         }

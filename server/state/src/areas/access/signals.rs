@@ -119,7 +119,8 @@ pub(super) fn revoke_sessions(ctx: &mut ApplyContext<'_>, principal: &Principal)
     let Some(provider) = provider_of(principal).filter(|name| ctx.state.identity_provider(name).is_some()) else {
         return;
     };
-    let (key, now) = (principal.lowercase(), ctx.leader_time);
+    let key = principal.lowercase();
+    let now = ctx.leader_time;
     if ctx.state.signals_table().contains(&key) || ensure_capacity(ctx, Some(provider)).is_ok() {
         let row = row_of(ctx.state, &key);
         put_row(ctx, key, Signals { sessions_revoked_at: row.sessions_revoked_at.max(Some(now)), ..row });
@@ -301,10 +302,13 @@ fn apply_event(
                 row.sessions_revoked_at = old.sessions_revoked_at.max(Some(time));
             }
             SignalChange::DeviceCompliant(is_compliant) if old.device_changed_at <= time => {
-                (row.device_compliant, row.device_changed_at) = (Some(is_compliant), time);
+                row.device_compliant = Some(is_compliant);
+                row.device_changed_at = time;
             }
             SignalChange::Risk(risk) if old.risk_changed_at <= time => {
-                (row.risk, row.risk_changed_at, row.risk_revision) = (risk, time, ctx.revision);
+                row.risk = risk;
+                row.risk_changed_at = time;
+                row.risk_revision = ctx.revision;
                 row.raised_by = None;
             }
             _ => continue,
@@ -432,7 +436,8 @@ mod tests {
 
     #[test]
     fn a_full_table_never_loses_a_revocation() {
-        let (mut state, provider) = (State::new(), IdentityProviderName::parse("corp").expect("valid name"));
+        let mut state = State::new();
+        let provider = IdentityProviderName::parse("corp").expect("valid name");
         let key = |name: &str| Signals::key(&provider, name).expect("valid name");
         let mut ctx = ApplyContext {
             state: &mut state,
@@ -444,7 +449,8 @@ mod tests {
             effects: Vec::new(),
             detail: audit::Detail::new(),
         };
-        let (revoke, raise) = (SignalChange::RevokeSessions, SignalChange::Risk(RiskLevel::High));
+        let revoke = SignalChange::RevokeSessions;
+        let raise = SignalChange::Risk(RiskLevel::High);
         for (name, time, change, expected, revoked_at) in [
             ("a", 1_000, revoke, Ok("applied"), Some(1_000)),
             ("b", 2_000, raise, Ok("applied"), None),
@@ -454,7 +460,9 @@ mod tests {
             ("e", 5_000, raise, Err(Reason::LimitExceeded), Some(1_000)),
             ("f", 6_000, revoke, Ok("applied_to_all_users"), Some(6_000)),
         ] {
-            let (id, kind, subjects) = (name.to_owned(), String::new(), [key(name)].into());
+            let id = name.to_owned();
+            let kind = String::new();
+            let subjects = [key(name)].into();
             let event = SecurityEvent { id, kind, time: Time(time), subjects, change: Some(change) };
             let result = apply_event(&mut ctx, &provider, &event, change).map_err(|refusal| refusal.reason);
             let signals = ctx.state.signals_of(&key(name), &Authentication::default());

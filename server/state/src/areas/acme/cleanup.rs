@@ -32,7 +32,9 @@ pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
     if rows.is_empty() {
         return refuse(Reason::NotDue, "no ACME order, account or key is due for removal");
     }
-    let (mut orders, mut accounts, mut keys) = (0, 0, 0);
+    let mut orders = 0;
+    let mut accounts = 0;
+    let mut keys = 0;
     for row in &rows {
         match row {
             DueRow::Order(key) => {

@@ -128,7 +128,8 @@ pub(super) fn create(
     ctx.detail = std::mem::take(&mut ctx.detail).merge(&Values::new().list("names", names).0);
     let pending =
         |name: &CertificateName| AcmeAuthorization { name: name.clone(), challenge: None, is_deactivated: false };
-    let (authorizations, expires) = (names.iter().map(pending).collect(), ctx.leader_time.after(ACME_ORDER_TTL));
+    let authorizations = names.iter().map(pending).collect();
+    let expires = ctx.leader_time.after(ACME_ORDER_TTL);
     let row = AcmeOrder { account, authorizations, seed, expires, certificate: None };
     ctx.state.put_acme_order((namespace.clone(), id), row);
     ctx.state.put_acme_account((namespace.clone(), account), AcmeAccount { last_used: ctx.leader_time, ..owner });
@@ -263,7 +264,9 @@ fn orders_to_evict(
     needed: usize,
     now: Time,
 ) -> Result<Vec<AcmeOrderId>, Refusal> {
-    let (mut in_account, mut in_namespace, mut finished) = (0, 0, Vec::new());
+    let mut in_account = 0;
+    let mut in_namespace = 0;
+    let mut finished = Vec::new();
     for (id, order) in orders_in(state, namespace) {
         let count = order.authorizations.len();
         in_namespace += count;
@@ -288,7 +291,9 @@ fn orders_to_evict(
         ("namespace", in_namespace, ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX),
         ("cluster", total, cluster_max),
     ];
-    let (mut finished, mut evicted, mut freed) = (finished.into_iter(), Vec::new(), 0);
+    let mut finished = finished.into_iter();
+    let mut evicted = Vec::new();
+    let mut freed = 0;
     for (owner, count, max) in limits {
         while count + needed > max + freed {
             let Some((_, id, size)) = finished.next() else {
@@ -339,10 +344,14 @@ fn validations(state: &State, key: &(NamespaceName, AcmeOrderId)) -> Option<Vec<
     let order = state.acme_order_table().get(key).filter(|order| state.time() < order.expires)?;
     let thumbprint = state.acme_account(&key.0, order.account)?.key.thumbprint();
     let validations = order.authorizations.iter().enumerate().filter_map(|(index, authorization)| {
-        let (challenge, name) = (authorization.processing()?, authorization.name.clone());
-        let (kind, since, token) = (challenge.kind, challenge.since, challenge_token(&order.seed, index));
+        let challenge = authorization.processing()?;
+        let name = authorization.name.clone();
+        let kind = challenge.kind;
+        let since = challenge.since;
+        let token = challenge_token(&order.seed, index);
         let expected = kind.expected_response(&token, thumbprint);
-        let (namespace, account) = (key.0.clone(), order.account);
+        let namespace = key.0.clone();
+        let account = order.account;
         Some(AcmeValidation { namespace, account, order: key.1, index, kind, name, token, expected, since })
     });
     Some(validations.collect())

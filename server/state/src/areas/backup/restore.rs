@@ -123,7 +123,9 @@ fn continue_time(ctx: &mut ApplyContext<'_>, trusted_clock: Option<Time>) {
     }
     let now = ctx.now;
     let progress = ctx.state.progress_mut();
-    (progress.time, progress.pending_jump, progress.unconfirmed_jump) = (now, None, None);
+    progress.time = now;
+    progress.pending_jump = None;
+    progress.unconfirmed_jump = None;
     progress.clock_disagreement = None;
 }
 

@@ -123,7 +123,8 @@ pub(crate) fn record_report(state: &mut State, node: NodeId, report: Report) {
     let steady = report.steady.filter(|steady| steady.epoch == state.time_epoch());
     let report = Report { steady, ..report };
     state.put_report(node, report.clone());
-    let (before, reports) = (state.time(), state.voter_reports());
+    let before = state.time();
+    let reports = state.voter_reports();
     let mut clocks: Vec<Time> = reports.iter().map(|report| report.time()).collect();
     clocks.sort_unstable();
     let now = clocks.get(clocks.len().saturating_sub(1) / 2).map_or(before, |median| before.max(*median));
@@ -167,7 +168,8 @@ pub(crate) fn confirm_time(ctx: &mut ApplyContext<'_>, expected: Time) -> Handle
         }
     }
     let progress = ctx.state.progress_mut();
-    (progress.pending_jump, progress.unconfirmed_jump) = (None, None);
+    progress.pending_jump = None;
+    progress.unconfirmed_jump = None;
     Ok(Reply::Done)
 }
 
@@ -208,12 +210,16 @@ pub(crate) fn set_time(ctx: &mut ApplyContext<'_>, to: Time) {
         Some(undo_jump(ctx.state, to))
     };
     let progress = ctx.state.progress_mut();
-    (progress.time, progress.time_epoch, progress.clock_disagreement) = (to, Some(ctx.revision), None);
-    (ctx.now, ctx.leader_time) = (to, to);
+    progress.time = to;
+    progress.time_epoch = Some(ctx.revision);
+    progress.clock_disagreement = None;
+    ctx.now = to;
+    ctx.leader_time = to;
     let reports: Vec<_> = ctx.state.reports().map(|(node, report)| (node, report.clone())).collect();
     for (node, report) in reports {
         let by = from.since(to);
-        let (at, last_seen) = (report.at.before(by).min(to), report.last_seen.before(by).min(to));
+        let at = report.at.before(by).min(to);
+        let last_seen = report.last_seen.before(by).min(to);
         ctx.state.put_report(node, Report { clock: report.clock.min(to), steady: None, at, last_seen, ..report });
     }
     ctx.bump_global_revision();
@@ -226,7 +232,8 @@ pub(crate) fn set_time(ctx: &mut ApplyContext<'_>, to: Time) {
 
 /// Records that cluster time is about to jump forward to `to`. Recent unconfirmed jumps add up.
 fn record_jump(state: &mut State, to: Time) {
-    let (jump, doubtful) = (ClockJump { from: state.time(), to }, state.doubtful_length());
+    let jump = ClockJump { from: state.time(), to };
+    let doubtful = state.doubtful_length();
     // The clocks may be wrong, and no admin could cancel a destruction meanwhile, so a jump does not count as waiting.
     destruction::reschedule_all(state, |scheduled, _| scheduled.due = scheduled.due.after(jump.length()));
     let earlier = recent_jumps(state).take(EARLIER_JUMPS_MAX);
@@ -251,7 +258,8 @@ fn recent_jumps(state: &State) -> impl Iterator<Item = ClockJump> {
 
 /// Records that cluster time is about to move back to `to`, and returns which rows need repair.
 fn undo_jump(state: &mut State, to: Time) -> Correction {
-    let (by, mut jumps) = (state.time().since(to), recent_jumps(state).collect::<Vec<_>>());
+    let by = state.time().since(to);
+    let mut jumps = recent_jumps(state).collect::<Vec<_>>();
     let admins = state.operator_table().iter().filter(|(name, _)| state.is_admin(name));
     let admins = admins.map(|(_, row)| row.spki).collect();
     let progress = state.progress_mut();
@@ -276,7 +284,8 @@ fn undo_jump(state: &mut State, to: Time) -> Correction {
     // The earliest jumps take the blame, so that no later reset shortens a credential for the same jump.
     let mut left = by.0;
     for jump in jumps.iter_mut().rev() {
-        let (length, end) = (jump.length().0, correction.event(jump.to));
+        let length = jump.length().0;
+        let end = correction.event(jump.to);
         *jump = ClockJump { from: end.before(Millis(length.saturating_sub(left))), to: end };
         left = left.saturating_sub(length);
     }
@@ -306,7 +315,9 @@ fn disagreement(state: &State) -> Option<ClockDisagreement> {
 /// A jump stays pending until a majority of `clocks` has agreed with cluster time for `CLOCK_AGREEMENT_PERIOD`. Each
 /// report adds at most `CLOCK_AGREEMENT_TOLERANCE` to the agreed time, so a second jump cannot shorten the wait.
 fn pending_jump(state: &State, clocks: &[Time], now: Time, is_jump: bool) -> Option<PendingClockJump> {
-    let (before, old, voters) = (state.time(), state.progress().pending_jump, state.voters().len());
+    let before = state.time();
+    let old = state.progress().pending_jump;
+    let voters = state.voters().len();
     if voters <= 1 {
         return None;
     }

@@ -10,7 +10,9 @@ use crate::model::{ClusterLimits, Reply, Settings};
 /// Replaces the limits. None can be lowered below what is in use, which would use up the reserve for admin recovery.
 pub(crate) fn set_limits(ctx: &mut ApplyContext<'_>, limits: ClusterLimits) -> HandlerResult {
     let settings = ctx.state.settings();
-    let (old, new, used) = (by_name(settings.limits), by_name(limits), by_name(ctx.state.limit_usage()));
+    let old = by_name(settings.limits);
+    let new = by_name(limits);
+    let used = by_name(ctx.state.limit_usage());
     for (((name, new), (_, old)), (_, used)) in new.into_iter().zip(old).zip(used) {
         if !(1..=CLUSTER_LIMIT_MAX).contains(&new) {
             return refuse(Reason::InvalidArgument, format!("`{name}` must be from 1 to {CLUSTER_LIMIT_MAX}"));

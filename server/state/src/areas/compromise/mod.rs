@@ -217,7 +217,8 @@ fn mark_keys(ctx: &mut ApplyContext<'_>) -> HandlerResult {
     else {
         return not_due();
     };
-    let (row, state) = (row.clone(), &*ctx.state);
+    let row = row.clone();
+    let state = &*ctx.state;
     let batch: Vec<_> = state.key_table().range(range_after(after.as_ref())).take(KEYS_MARKED_PER_ENTRY).collect();
     let step = match batch.last() {
         Some((path, _)) if batch.len() == KEYS_MARKED_PER_ENTRY => {

@@ -119,7 +119,8 @@ impl AccessTables {
         changes.add(&self.acme_accounts, state.acme_account_table(), |(ns, id)| Item::AcmeAccount(ns, id), |_, _| None);
         changes.add(&self.certificates, state.certificate_table(), Item::Certificate, |_, _| None);
         changes.add(&self.namespaces, state.namespace_table(), Item::Namespace, |old, new| {
-            let (old, new) = (&old.settings, &new.settings);
+            let old = &old.settings;
+            let new = &new.settings;
             updated(
                 old.dns_suffixes != new.dns_suffixes
                     || old.path_prefixes != new.path_prefixes

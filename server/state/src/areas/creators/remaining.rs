@@ -33,7 +33,8 @@ impl State {
     /// item of the cluster.
     #[must_use]
     pub fn remaining_access(&self, operator: &OperatorName) -> RemainingAccess {
-        let (mut remaining, mut listed) = (RemainingAccess::default(), BTreeMap::new());
+        let mut remaining = RemainingAccess::default();
+        let mut listed = BTreeMap::new();
         let count = |counts: &mut BTreeMap<&'static str, u64>, item: &AccessItem| {
             let count = counts.entry(item.kind()).or_default();
             *count = count.saturating_add(1);
@@ -118,8 +119,10 @@ mod tests {
 
     #[test]
     fn item_without_a_creator_is_listed_for_every_operator() {
-        let (mut state, name) = (State::new(), IdentityProviderName::parse("corp").expect("valid name"));
-        let (config, revision) = (ProviderConfig::new("https://corp.example", ""), Revision(1));
+        let mut state = State::new();
+        let name = IdentityProviderName::parse("corp").expect("valid name");
+        let config = ProviderConfig::new("https://corp.example", "");
+        let revision = Revision(1);
         let row = IdentityProvider { config, revision, set_revision: revision, updated: Time(1), fetch_error: None };
         state.put_identity_provider(name.clone(), row);
         let expected =

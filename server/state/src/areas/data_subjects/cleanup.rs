@@ -56,7 +56,8 @@ struct Batch {
 
 pub(super) fn purge(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName) -> HandlerResult {
     let row = ctx.state.find_namespace(namespace)?;
-    let (id, batch) = (row.id, ctx.state.purge_batch(row, ctx.now));
+    let id = row.id;
+    let batch = ctx.state.purge_batch(row, ctx.now);
     Ok(Reply::Count(remove(ctx, id, batch)))
 }
 

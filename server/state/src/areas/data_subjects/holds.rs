@@ -119,7 +119,9 @@ fn create(
         );
         return refuse(Reason::LimitExceeded, message);
     }
-    let (actor, created, revision) = (ctx.actor.clone(), ctx.now, ctx.revision);
+    let actor = ctx.actor.clone();
+    let created = ctx.now;
+    let revision = ctx.revision;
     let hold = Hold { subject, reason: reason.to_owned(), actor, created, revision };
     audit_hold(ctx, &hold);
     ctx.state.put_hold((namespace.clone(), name.clone()), hold);

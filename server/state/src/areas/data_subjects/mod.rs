@@ -143,7 +143,9 @@ fn create(
     }
     let count = new_keys.len() as u64;
     check_capacity(ctx.state, namespace, new_keys.len(), SUBJECT_ROWS_MAX)?;
-    let (created, generation, revision) = (ctx.now, ctx.state.generation(), ctx.revision);
+    let created = ctx.now;
+    let generation = ctx.state.generation();
+    let revision = ctx.revision;
     for (subject, key) in new_keys {
         let state = SubjectState::Active(key.clone());
         // Keep the first creation, or recreating and erasing again would yield a receipt without the earlier backups.
@@ -170,7 +172,8 @@ fn erase(
     // A quarantined namespace may have lost holds that were placed after its backup.
     ctx.state.check_not_quarantined(namespace)?;
     check_batch_size(subjects.len())?;
-    let (mut tombstones, mut earlier_erasures) = (BTreeMap::new(), BTreeSet::new());
+    let mut tombstones = BTreeMap::new();
+    let mut earlier_erasures = BTreeSet::new();
     for subject in subjects {
         let row = ctx
             .state
@@ -270,8 +273,11 @@ mod tests {
 
     #[test]
     fn cluster_limit_counts_tombstones_and_receipts() {
-        let (mut state, namespace, key) = (State::new(), NamespaceName::default_namespace(), KeyId([1; 16]));
-        let (at, revision) = (Time(0), Revision(1));
+        let mut state = State::new();
+        let namespace = NamespaceName::default_namespace();
+        let key = KeyId([1; 16]);
+        let at = Time(0);
+        let revision = Revision(1);
         let erased = SubjectState::Erased { at, revision };
         let tombstone = Subject { created: at, generation: Generation::FIRST, revision, state: erased };
         state.put_subject((key, SubjectHash([1; 16])), tombstone);

@@ -89,7 +89,9 @@ fn set(ctx: &mut ApplyContext<'_>, name: &AttestorName, attestor: &ca::Attestor)
     if !ctx.state.attestor_table().contains(name) {
         checks::capacity("attestors", ctx.state.attestor_table().len(), ATTESTORS_MAX)?;
     }
-    let (set, revision, mut attestor) = (ctx.now, ctx.revision, attestor.clone());
+    let set = ctx.now;
+    let revision = ctx.revision;
+    let mut attestor = attestor.clone();
     keep_fetched_keys(&mut attestor, ctx.state.attestor(name));
     let old_values = ctx.state.attestor(name).map(|old| settings(&old.attestor)).unwrap_or_default();
     ctx.audit_changes(&old_values, &settings(&attestor));

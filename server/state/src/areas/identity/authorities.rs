@@ -160,7 +160,8 @@ fn advance(ctx: &mut ApplyContext<'_>, key: &SpkiHash, step: AuthorityStep) -> H
         let message = format!("authority `{key}` is {} and is not due to {step}", authority.state);
         return refuse(Reason::NotDue, message);
     }
-    let (was_in_bundle, old_state) = (authority.is_in_bundle(), authority.state.to_string());
+    let was_in_bundle = authority.is_in_bundle();
+    let old_state = authority.state.to_string();
     authority.advance(step, ctx.now, ctx.state.sequence_at(ctx.revision))?;
     if authority.is_in_bundle() != was_in_bundle {
         ctx.bump_bundle_revision();

@@ -78,7 +78,8 @@ impl State {
 
     fn with_rotation_inputs<T>(&self, now: Time, f: impl FnOnce(&[Authority], RotationContext<'_>) -> T) -> T {
         let authorities: Vec<_> = self.authorities().cloned().collect();
-        let (voters, svid_holders) = (self.voters(), self.svid_holders(now));
+        let voters = self.voters();
+        let svid_holders = self.svid_holders(now);
         // Federation can be one-way: another trust domain may poll our endpoint although we follow none.
         let serves_bundle = self.nodes().any(|(id, _)| self.report(id).is_some_and(|report| report.serves_bundle));
         let federation_delay =

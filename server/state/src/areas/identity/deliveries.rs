@@ -230,7 +230,8 @@ impl State {
         &self,
         since: Time,
     ) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
-        let (now, after) = (self.time(), Time(since.0.saturating_add(1)));
+        let now = self.time();
+        let after = Time(since.0.saturating_add(1));
         let lowest = NamespaceName::parse("a").ok().zip(EntryName::parse("a").ok());
         let first = lowest.map_or(Bound::Unbounded, |(namespace, name)| Bound::Included((after, namespace, name)));
         let expired =

@@ -185,7 +185,8 @@ pub(crate) fn write_batch(ctx: &mut ApplyContext<'_>, batch: &EntryBatch) -> Han
     }
     let mut copy = ctx.state.clone();
     let ApplyContext { actor, requester, now, leader_time, revision, .. } = *ctx;
-    let (effects, detail) = (Vec::new(), Detail::new());
+    let effects = Vec::new();
+    let detail = Detail::new();
     let mut trial_ctx =
         ApplyContext { state: &mut copy, actor, requester, now, leader_time, revision, effects, detail };
     if let Err((name, refusal)) = write_each(&mut trial_ctx, batch) {
@@ -209,7 +210,8 @@ pub(crate) fn write_batch(ctx: &mut ApplyContext<'_>, batch: &EntryBatch) -> Han
 fn selector_changes(before: &State, after: &State, batch: &EntryBatch) -> String {
     let list = |spec: &EntrySpec| spec.selectors.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
     let changes = batch.updates.iter().filter_map(|(name, _)| {
-        let (old, new) = (before.entry(&batch.namespace, name)?.spec(), after.entry(&batch.namespace, name)?.spec());
+        let old = before.entry(&batch.namespace, name)?.spec();
+        let new = after.entry(&batch.namespace, name)?.spec();
         (old.selectors != new.selectors).then(|| format!("{name}: {} -> {}", list(old), list(new)))
     });
     changes.collect::<Vec<_>>().join("; ")
@@ -376,7 +378,9 @@ fn parse(scope: &NamespaceScope<'_>, body: &EntryBody) -> Result<EntrySpec, Refu
         jwt_svid_ttl,
     } = body;
     let spec = EntrySpec::parse(scope.trust_domain, path, parent.clone(), selectors, dns_names)?;
-    let (hint, labels, federates_with) = (hint.clone(), labels.clone(), federates_with.clone());
+    let hint = hint.clone();
+    let labels = labels.clone();
+    let federates_with = federates_with.clone();
     Ok(EntrySpec {
         svid_ttl: *svid_ttl,
         jwt_svid_ttl: *jwt_svid_ttl,

@@ -79,11 +79,15 @@ fn set(
     source: Option<&ExternalSource>,
     allows_api: Option<bool>,
 ) -> Result<ExternalAuthorities, Refusal> {
-    let (changed, revision) = (ctx.now, ctx.revision);
+    let changed = ctx.now;
+    let revision = ctx.revision;
     let first = ExternalAuthorities { document: String::new(), allows_api: false, sync: None, changed, revision };
     let mut row = old.or(source.map(|_| first)).ok_or_else(not_set)?;
     match source {
-        Some(ExternalSource::Document(document)) => (row.document, row.sync) = (normalize(ctx.state, document)?, None),
+        Some(ExternalSource::Document(document)) => {
+            row.document = normalize(ctx.state, document)?;
+            row.sync = None;
+        }
         Some(ExternalSource::Sync) => {
             let (acknowledged_sequence, reported) =
                 row.sync.map_or((0, ctx.leader_time), |sync| (sync.acknowledged_sequence, sync.reported));
@@ -117,10 +121,12 @@ fn sync(
 /// Stores or removes the row, and audits the change.
 fn write(ctx: &mut ApplyContext<'_>, new: Option<ExternalAuthorities>) {
     let names = |state: &State| state.external_bundle().as_ref().map(Bundle::authority_names).unwrap_or_default();
-    let (old, old_names) = (ctx.state.external_authorities().cloned(), names(ctx.state));
+    let old = ctx.state.external_authorities().cloned();
+    let old_names = names(ctx.state);
     ctx.audit_changes(&old.as_ref().map(values).unwrap_or_default(), &new.as_ref().map(values).unwrap_or_default());
     let allows_api = |row: &Option<ExternalAuthorities>| row.as_ref().is_some_and(|row| row.allows_api);
-    let (was_allowed, is_allowed) = (allows_api(&old), allows_api(&new));
+    let was_allowed = allows_api(&old);
+    let is_allowed = allows_api(&new);
     let is_changed = old.as_ref().map(|row| &row.document) != new.as_ref().map(|row| &row.document);
     match new {
         Some(row) if is_changed => ctx.state.put_external_authorities(ExternalAuthorities { changed: ctx.now, ..row }),

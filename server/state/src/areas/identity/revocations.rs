@@ -71,7 +71,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> 
         }
     };
     remove_expired(ctx, namespace);
-    let (since, revision) = (ctx.now, ctx.revision);
+    let since = ctx.now;
+    let revision = ctx.revision;
     let existing = ctx.state.revocations(namespace).find(|(existing, _)| *existing == target);
     let (actor, by_admin) = match (action, existing) {
         // A released quarantine keeps counting against the limits of its author.
@@ -204,7 +205,8 @@ fn check(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> Result<(), Refu
     }
     let existing = ctx.state.revocations(namespace).find(|(existing, _)| *existing == target).map(|(_, row)| row);
     let quarantined = existing.is_some_and(|row| row.max_sequence.is_none());
-    let (is_admin, set_by_admin) = (is_by_admin(ctx, command), existing.is_some_and(|row| row.by_admin));
+    let is_admin = is_by_admin(ctx, command);
+    let set_by_admin = existing.is_some_and(|row| row.by_admin);
     // Limit the size of a tenant's template, because every mesh agent stores it. The limit on SPIFFE IDs does not count
     // variable names. Admins are exempt, so that they can quarantine any entry.
     let is_too_long = matches!(target, RevocationTarget::Workloads(ids) if ids.as_str().len() > SPIFFE_ID_BYTES_MAX);

@@ -237,9 +237,11 @@ fn conflicts(state: &State, hosts: &Hosts, only: Option<&NamespaceName>) -> BTre
     let is_checked = |name: &NamespaceName| {
         only.is_none_or(|only| only == name) && state.namespace(name).is_some() && !is_trusted(state, name)
     };
-    let (mut found, mut known) = (BTreeMap::new(), BTreeMap::<Grants, BTreeSet<NamespaceName>>::new());
+    let mut found = BTreeMap::new();
+    let mut known = BTreeMap::<Grants, BTreeSet<NamespaceName>>::new();
     for host in hosts {
-        let (mut on_host, mut parents) = (Vec::new(), Vec::new());
+        let mut on_host = Vec::new();
+        let mut parents = Vec::new();
         let served = known.entry(grants_of(state, host)).or_insert_with_key(|grants| {
             let served = served_namespaces(state, grants);
             let selectors: Vec<_> = served.iter().map(|name| (name, required_selectors(state, name))).collect();

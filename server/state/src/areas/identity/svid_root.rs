@@ -234,7 +234,8 @@ pub(super) fn certify(ctx: &mut ApplyContext<'_>, node: NodeId, new: &AuthorityC
 pub(crate) fn follow_authorities(ctx: &mut ApplyContext<'_>, compromised: &[SpkiHash]) {
     let Some(mut row) = ctx.state.svid_root().cloned() else { return };
     // A clock jump that may still be undone must not end a revocation.
-    let (earliest, was_withheld) = (ctx.state.earliest_time(), row.withheld_until.is_some());
+    let earliest = ctx.state.earliest_time();
+    let was_withheld = row.withheld_until.is_some();
     row.certificates.retain(|certificate| earliest < certificate.not_after.after(CRL_EXPIRED_RETENTION));
     for certificate in &mut row.certificates {
         if compromised.contains(&certificate.authority) {
@@ -243,7 +244,9 @@ pub(crate) fn follow_authorities(ctx: &mut ApplyContext<'_>, compromised: &[Spki
         }
         let is_in_bundle = ctx.state.authority(&certificate.authority).is_some_and(Authority::is_in_bundle);
         if certificate.revoked.is_none() && (certificate.is_compromised || !is_in_bundle) {
-            (certificate.revoked, certificate.der, certificate.crl) = (Some(ctx.now), Vec::new(), Vec::new());
+            certificate.revoked = Some(ctx.now);
+            certificate.der = Vec::new();
+            certificate.crl = Vec::new();
             ctx.state.count_revocations(&certificate.issuer_key, 1, ctx.now);
         }
     }

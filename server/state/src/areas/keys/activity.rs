@@ -47,8 +47,8 @@ impl State {
     }
 
     fn counted_through(&self, node: NodeId, row: &Node) -> Time {
-        let (next_record, counted) =
-            (self.next_uncounted_record(node), self.activity_cursor_table().get(&node).map(|counted| counted.through));
+        let next_record = self.next_uncounted_record(node);
+        let counted = self.activity_cursor_table().get(&node).map(|counted| counted.through);
         // If key uses are counted up to the audit log size in the node's latest report, then every request that the
         // node served before that report is counted.
         let counted_report = self.report(node).filter(|report| report.audit_size <= next_record);

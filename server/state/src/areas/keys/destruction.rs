@@ -67,7 +67,9 @@ impl<'a> DestructionTarget<'a> {
 
     /// Removes the material from the state and starts an erasure receipt.
     fn execute(mut self, ctx: &mut ApplyContext<'_>, urgent: bool) {
-        let (at, id, whole_key) = (at(ctx), self.key.id, self.version.is_none());
+        let at = at(ctx);
+        let id = self.key.id;
+        let whole_key = self.version.is_none();
         let to_destroy: Vec<(u32, KeyVersion)> = match self.version {
             Some(one) => vec![one],
             None => {
@@ -307,7 +309,8 @@ pub(crate) fn restore(
     name: &KeyName,
     version: Option<u32>,
 ) -> HandlerResult {
-    let (mut key, at) = (find_key(ctx, namespace, name)?, at(ctx));
+    let mut key = find_key(ctx, namespace, name)?;
+    let at = at(ctx);
     ctx.state.check_not_closed(namespace)?;
     match version {
         None => {
@@ -340,17 +343,16 @@ pub(crate) fn restore(
 /// waiting period that it would get today. Returns their number.
 pub(crate) fn reschedule_all(state: &mut State, update: impl Fn(&mut ScheduledDestruction, Millis)) -> u64 {
     let indexes = state.indexes();
-    let (keys, versions, namespaces) = (
-        indexes.key_destructions.clone(),
-        indexes.version_destructions.clone(),
-        indexes.namespace_destructions.clone(),
-    );
+    let keys = indexes.key_destructions.clone();
+    let versions = indexes.version_destructions.clone();
+    let namespaces = indexes.namespace_destructions.clone();
     let waiting_period = |state: &State, namespace: &NamespaceName, key: &Key| {
         state.namespace(namespace).map_or(Millis::ZERO, |row| row.settings.min_waiting_period).max(key.waiting_period)
     };
     for (_, id) in &keys {
         let Some((namespace, name, key)) = state.key_by_id(id) else { continue };
-        let (period, mut key) = (waiting_period(state, namespace, key), key.clone());
+        let period = waiting_period(state, namespace, key);
+        let mut key = key.clone();
         if let Some(scheduled) = &mut key.scheduled_destruction {
             update(scheduled, period);
         }

@@ -166,7 +166,8 @@ mod tests {
     #[test]
     fn erasure_ignores_rows_beyond_applied_index() {
         let row = |urgent| {
-            let (key, nodes) = (KeyId([1; 16]), vec![NodeId(1)]);
+            let key = KeyId([1; 16]);
+            let nodes = vec![NodeId(1)];
             Destruction { key, versions: vec![1], at: Time(0), urgent, nodes, root_epoch: 1 }
         };
         let mut state = State::new();
@@ -181,8 +182,11 @@ mod tests {
 
     #[test]
     fn long_backlog_is_erased_without_delay() {
-        let (mut state, max) = (State::new(), ERASURE_BACKLOG_MAX as u64);
-        let (key, versions, nodes) = (KeyId([1; 16]), Vec::new(), Vec::new());
+        let mut state = State::new();
+        let max = ERASURE_BACKLOG_MAX as u64;
+        let key = KeyId([1; 16]);
+        let versions = Vec::new();
+        let nodes = Vec::new();
         let row = Destruction { key, versions, at: Time(0), urgent: false, nodes, root_epoch: 1 };
         state.progress_mut().index = max + 1;
         (1..=max).for_each(|index| state.put_destruction(Revision(index), row.clone()));

@@ -107,7 +107,8 @@ pub(super) fn change(
     name: &KeyName,
     change: &KmipChange,
 ) -> HandlerResult {
-    let (old_key, now) = (find_key(ctx, namespace, name)?, ctx.leader_time);
+    let old_key = find_key(ctx, namespace, name)?;
+    let now = ctx.leader_time;
     let old = old_key.live_kmip_object().ok_or_else(|| Refusal::not_found(ResourceKind::Key, name))?;
     ctx.state.check_usable(namespace)?;
     // Disabling a key also stops a thief from renaming or destroying it.
@@ -117,7 +118,9 @@ pub(super) fn change(
         return disable_and_destroy(ctx, namespace, name);
     }
     check_names(ctx.state, namespace, &object, Some(old))?;
-    let (state, new_names, new_groups) = (object.state(now), names(&object), groups(&object));
+    let state = object.state(now);
+    let new_names = names(&object);
+    let new_groups = groups(&object);
     let key = Key { kmip: Some(Box::new(object)), revision: ctx.revision, ..old_key.clone() };
     if describe_change(change).1.grows_state && key_bytes(&key) > key_bytes(&old_key) {
         ctx.state.check_memory(namespace)?;

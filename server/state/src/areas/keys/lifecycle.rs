@@ -94,7 +94,8 @@ fn add_imported(
 ) -> HandlerResult {
     checks::version_capacity(ctx.state, RotationCause::Operator, VERSIONS_MAX)?;
     checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
-    let (id, mut rows) = (key.id, Vec::new());
+    let id = key.id;
+    let mut rows = Vec::new();
     let mut newest = ctx.state.all_versions(&id).next_back().map_or(0, |(number, _)| number);
     for version in versions {
         checks::material(key.algorithm, &version.material)?;
@@ -152,11 +153,14 @@ pub(crate) fn update(
     let min_periods = min_periods(ctx, namespace)?;
     let mut key = find_key(ctx, namespace, name)?;
     ctx.state.check_not_closed(namespace)?;
-    let (primary, old_min_version) = (find_version(ctx, &key, key.primary)?, key.min_version);
+    let primary = find_version(ctx, &key, key.primary)?;
+    let old_min_version = key.min_version;
     let usage = ctx.state.usage(&key.id, key.primary).copied();
     let level = key.usage_level(usage.as_ref());
-    let (old_values, old_bytes) = (values(&key), key_bytes(&key));
-    let (old_budget, was_sensitive) = (key.budget, key.labels.is_sensitive());
+    let old_values = values(&key);
+    let old_bytes = key_bytes(&key);
+    let old_budget = key.budget;
+    let was_sensitive = key.labels.is_sensitive();
     let old_shared_budget = key.shared_budget;
     if let Some(Some(vault_name)) = &change.vault_name
         && key.vault_name() != Some(vault_name)
@@ -279,7 +283,8 @@ pub(crate) fn activate(
 ) -> HandlerResult {
     let mut key = find_key(ctx, namespace, name)?;
     ctx.state.check_usable(namespace)?;
-    let (mut row, before) = (find_version(ctx, &key, number)?, key.primary);
+    let mut row = find_version(ctx, &key, number)?;
+    let before = key.primary;
     key.activate(number, &mut row, at(ctx))?;
     // If this entry were lost, the version would be pre-active again, and could not decrypt what it had encrypted.
     protection::add_material(ctx, MaterialId::KeyVersion(key.id, number));

@@ -67,7 +67,8 @@ impl State {
     /// that cannot be rotated now.
     #[must_use]
     pub fn overdue_key_count(&self, now: Time) -> usize {
-        let (scheduled, by_usage) = (&self.indexes().rotations, &self.indexes().usage_rotations);
+        let scheduled = &self.indexes().rotations;
+        let by_usage = &self.indexes().usage_rotations;
         let scheduled = scheduled.iter().flat_map(|(namespace, keys)| {
             keys.iter().take_while(move |(due, _)| *due <= now).map(move |(_, name)| (namespace, name))
         });
@@ -106,7 +107,8 @@ impl State {
     /// Forecasts a key's next automatic rotation. Returns `None` if the key does not rotate automatically.
     #[must_use]
     pub fn rotation_forecast(&self, namespace: &NamespaceName, key: &kms::Key) -> Option<RotationForecast> {
-        let (now, usage) = (self.time(), self.usage(&key.id, key.primary));
+        let now = self.time();
+        let usage = self.usage(&key.id, key.primary);
         let rotates_by_usage = !key.usage.rotate_after.is_unlimited() || key.is_exhausted_by_restore(key.primary);
         if key.destroyed.is_some()
             || key.masking.is_some()

@@ -95,7 +95,8 @@ pub(crate) fn restore(ctx: &mut ApplyContext<'_>, name: &NamespaceName) -> Handl
 
 /// Removes the key-encryption key from the state, which makes everything wrapped under it unrecoverable.
 fn execute(ctx: &mut ApplyContext<'_>, name: &NamespaceName, row: Namespace, urgent: bool) {
-    let (id, lifecycle) = (row.id, NamespaceLifecycle::Destroyed { at: ctx.now, revision: ctx.revision });
+    let id = row.id;
+    let lifecycle = NamespaceLifecycle::Destroyed { at: ctx.now, revision: ctx.revision };
     let keys = ctx.state.indexes().key_count(name);
     ctx.state.cancel_scheduled_destructions(name, at(ctx));
     put(ctx, name, Namespace { lifecycle, kek_wrapped: Vec::new(), previous_keks: Vec::new(), ..row });

@@ -43,8 +43,10 @@ pub(super) fn change(
     let removed: Vec<&String> = old.iter().filter(|prefix| !prefixes.contains(prefix)).collect();
     check_no_entries(ctx.state, name, &removed, prefixes)?;
 
-    let (owners, references) = (ctx.state.path_prefixes().clone(), references(ctx.state));
-    let (mut released, mut count) = (Vec::new(), added.len());
+    let owners = ctx.state.path_prefixes().clone();
+    let references = references(ctx.state);
+    let mut released = Vec::new();
+    let mut count = added.len();
     for (prefix, owner) in owners.iter() {
         let Some(obstacle) = release_obstacle(ctx.state, owner, prefix, &references, ctx.now) else {
             released.push((owner, prefix));

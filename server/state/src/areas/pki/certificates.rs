@@ -206,7 +206,8 @@ impl State {
     /// Returns `LimitExceeded` if the namespace or the cluster has too many certificates or bytes.
     pub fn check_inventory_capacity(&self, namespace: &NamespaceName, size: usize) -> Result<(), Refusal> {
         let index = &self.indexes().certificates;
-        let (count, bytes) = (index.all.len(), index.total_bytes);
+        let count = index.all.len();
+        let bytes = index.total_bytes;
         let count_share =
             self.cluster_share(namespace, ClusterUse { total: count, max: CERTIFICATES_MAX }, 1, |name| {
                 self.certificate_count(name)

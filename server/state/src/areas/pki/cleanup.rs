@@ -34,7 +34,8 @@ impl State {
 
     fn removable_certificates(&self) -> impl Iterator<Item = Serial> {
         self.indexes().certificates.by_namespace.iter().flat_map(move |(namespace, rows)| {
-            let (retention, now) = (self.certificate_retention(namespace), self.earliest_time());
+            let retention = self.certificate_retention(namespace);
+            let now = self.earliest_time();
             rows.iter().take_while(move |(not_after, _)| not_after.after(retention) <= now).map(|(_, serial)| *serial)
         })
     }

@@ -141,7 +141,8 @@ fn new_issuer(
     }
     checks::capacity("certificate issuers", ctx.state.certificate_issuer_table().len(), CERTIFICATE_ISSUERS_MAX)?;
     check_settings(settings)?;
-    let (subject, settings) = (subject.clone(), settings.clone());
+    let subject = subject.clone();
+    let settings = settings.clone();
     Ok(CertificateIssuer { subject, settings, versions: BTreeMap::new(), created: ctx.now, revision: ctx.revision })
 }
 
@@ -237,7 +238,8 @@ pub(super) fn import(
 fn activate(row: &mut CertificateIssuer, number: u32, chain: &Chain) {
     for (other, version) in &mut row.versions {
         if *other == number {
-            (version.state, version.chain) = (CertificateIssuerState::Active, Some(chain.clone()));
+            version.state = CertificateIssuerState::Active;
+            version.chain = Some(chain.clone());
         } else if version.state == CertificateIssuerState::Active {
             version.state = CertificateIssuerState::Retired;
         }
@@ -245,7 +247,8 @@ fn activate(row: &mut CertificateIssuer, number: u32, chain: &Chain) {
 }
 
 fn delete(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, force: bool) -> HandlerResult {
-    let (state, now) = (&*ctx.state, ctx.state.earliest_time());
+    let state = &*ctx.state;
+    let now = ctx.state.earliest_time();
     let row = state.find_certificate_issuer(name)?;
     svid_root::check_issuer_change(state, name, None)?;
     let profiles = state.profiles_of_issuer(name).count();

@@ -37,7 +37,8 @@ impl State {
         // A federated bundle may have the issuer's root. Nodes and agents then accept the certificate as its SVID.
         let ids = names.iter().filter_map(CertificateName::spiffe_id);
         for id in ids.filter(|id| self.federation(id.trust_domain()).is_some()) {
-            let (prefix, text) = (format!("{}/", id.trust_domain().id()), id.to_string());
+            let prefix = format!("{}/", id.trust_domain().id());
+            let text = id.to_string();
             let mut patterns = row.spec.uris.iter().zip(&rules.uris);
             if !patterns.any(|(stored, filled)| stored.starts_with(&prefix) && matches_name(filled, &text)) {
                 let message = format!("cannot issue `{id}`: it needs a URI pattern that starts with `{prefix}`");
@@ -49,7 +50,8 @@ impl State {
             name.spiffe_id().iter().try_for_each(|id| self.check_id_issuable(namespace, id))?;
             self.check_not_external(&row.issuer)?;
             // A quarantine or a new owner of a path prefix waits only this long for an ID's certificates to expire.
-            (rules.default_ttl, rules.max_ttl) = (rules.default_ttl.min(SVID_TTL_MAX), rules.max_ttl.min(SVID_TTL_MAX));
+            rules.default_ttl = rules.default_ttl.min(SVID_TTL_MAX);
+            rules.max_ttl = rules.max_ttl.min(SVID_TTL_MAX);
         }
         // A node's loopback address is not reserved. Clients verify the node by its key, the API root or its SPIFFE ID,
         // so a profile's certificate for that address cannot impersonate it.
@@ -166,7 +168,8 @@ impl State {
         issuer: &CertificateIssuerName,
         added: &[NameClaim],
     ) -> Result<(), Refusal> {
-        let (related, claims) = (self.issuers_sharing_root(issuer), self.name_claims(issuer));
+        let related = self.issuers_sharing_root(issuer);
+        let claims = self.name_claims(issuer);
         let owners: BTreeSet<_> = claims.iter().map(|(owner, _)| *owner).filter(|owner| *owner != namespace).collect();
         let only_added = NameScope { granted_patterns: added.to_vec(), ..NameScope::default() };
         for owner in owners {

@@ -175,7 +175,8 @@ impl State {
     #[must_use]
     pub fn certificate_counts(&self, now: Time) -> (usize, usize, usize) {
         let index = &self.indexes().certificates;
-        let (mut unrevoked, mut expired) = (0, 0);
+        let mut unrevoked = 0;
+        let mut expired = 0;
         for set in index.unrevoked_by_namespace.values() {
             unrevoked += set.len();
             expired += set.iter().take_while(|(not_after, _)| *not_after < now).count();

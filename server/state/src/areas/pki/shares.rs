@@ -129,7 +129,8 @@ mod tests {
     fn state() -> State {
         let mut state = State::new();
         for number in 0..20 {
-            let (issuer, spec) = ("corp".parse().expect("valid name"), Profile::default());
+            let issuer = "corp".parse().expect("valid name");
+            let spec = Profile::default();
             let row = CertificateProfile { issuer, spec, created: Time(0), revision: Revision(1) };
             state.put_certificate_profile((namespace(number), "web".parse().expect("valid name")), row);
         }
@@ -173,7 +174,8 @@ mod tests {
 
     #[test]
     fn namespaces_cannot_take_the_part_of_another() {
-        let (state, mut counts) = (state(), BTreeMap::<NamespaceName, usize>::new());
+        let state = state();
+        let mut counts = BTreeMap::<NamespaceName, usize>::new();
         for name in (0..20).map(namespace) {
             let has_room = |counts: &BTreeMap<NamespaceName, usize>| {
                 let used = |name: &NamespaceName| counts.get(name).copied().unwrap_or(0);

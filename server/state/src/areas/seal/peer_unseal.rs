@@ -32,11 +32,13 @@ pub(crate) fn describe(command: &PeerUnsealCommand) -> Description<'_> {
         }
         // A node that is sealed manually cancels its own grant.
         PeerUnsealCommand::CancelGrant { node } => {
-            let (target, actor) = (Target::node(*node).with_revision(revision), Actor::CallerOrNode(*node));
+            let target = Target::node(*node).with_revision(revision);
+            let actor = Actor::CallerOrNode(*node);
             Description::new(Action::CancelUnsealGrant, target, actor, Impact::NONE)
         }
         PeerUnsealCommand::TransferRootKey(transfer) => {
-            let (target, actor) = (Target::node(transfer.node), Actor::Node(transfer.leader));
+            let target = Target::node(transfer.node);
+            let actor = Actor::Node(transfer.leader);
             Description::new(Action::ReleaseRoot, target, actor, Impact::NONE)
         }
     }
@@ -89,7 +91,8 @@ fn approve(ctx: &mut ApplyContext<'_>, node: NodeId) -> HandlerResult {
                     (see `chancery cluster status`)";
         return refuse(Reason::PreconditionFailed, message);
     }
-    let (now, granted_by) = (ctx.now, ctx.actor.clone());
+    let now = ctx.now;
+    let granted_by = ctx.actor.clone();
     let expires = now.after(PEER_UNSEAL_GRANT_TTL);
     row.grants.retain(|_, grant| grant.expires > now);
     row.grants.insert(node, UnsealGrant { expires, granted_at: ctx.leader_time, granted_by });

@@ -225,7 +225,8 @@ fn set_list(ctx: &mut ApplyContext<'_>, name: &IndicatorListName, indicators: &[
     let kept: BTreeSet<&String> = indicators.iter().collect();
     let removed: Vec<&str> =
         old.unwrap_or_default().iter().filter(|indicator| !kept.contains(indicator)).map(String::as_str).collect();
-    let (removed, old) = (removed.join(" "), old.map(list_values).unwrap_or_default());
+    let removed = removed.join(" ");
+    let old = old.map(list_values).unwrap_or_default();
     ctx.audit_changes(&old, &list_values(indicators));
     if !removed.is_empty() {
         ctx.audit_text("removed", &removed);

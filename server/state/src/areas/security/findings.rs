@@ -108,7 +108,9 @@ fn resolve(ctx: &mut ApplyContext<'_>, id: FindingId, verdict: Verdict, comment:
 fn audit(ctx: &mut ApplyContext<'_>, row: &Finding, change: &str) {
     let sources: Vec<String> = row.sources.keys().map(ToString::to_string).collect();
     let records: Vec<&str> = row.evidence.iter().map(|item| item.record.as_str()).collect();
-    let (sources, records, resolution) = (sources.join(" "), records.join(" "), row.resolution.as_ref());
+    let sources = sources.join(" ");
+    let records = records.join(" ");
+    let resolution = row.resolution.as_ref();
     let keys: Vec<&str> = row.taken.iter().flat_map(|taken| taken.keys.keys()).map(String::as_str).collect();
     let keys = keys.join(" ");
     for (name, text) in [

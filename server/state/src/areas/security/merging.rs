@@ -50,7 +50,9 @@ pub(super) fn plan(state: &State, alert: &Alert, now: Time) -> Option<Change> {
 
 /// Returns the change that an alert's events make to the findings of its rule, subject and credential.
 fn plan_evidence(state: &State, alert: &Alert, newest_first: &[(FindingId, &Finding)], now: Time) -> Option<Change> {
-    let (drill, mut current, mut is_latest) = (drill_of(state, alert), None, true);
+    let drill = drill_of(state, alert);
+    let mut current = None;
+    let mut is_latest = true;
     for &(id, row) in newest_first {
         if row.drill != drill {
             // The drill may have been deleted since the alert was first reported.
@@ -83,7 +85,8 @@ pub(super) fn plan_failure(state: &State, alert: &Alert, now: Time) -> Change {
     let ids = state.indexes().findings.by_subject.get(&(new.rule.clone(), new.subject.clone()));
     match ids.and_then(|ids| ids.iter().next_back()).and_then(|id| Some((*id, state.finding(*id)?))) {
         Some((id, old)) if old.resolution.is_none() => {
-            let (alert_count, first_event) = (old.alert_count.saturating_add(1), old.first_event.min(new.first_event));
+            let alert_count = old.alert_count.saturating_add(1);
+            let first_event = old.first_event.min(new.first_event);
             Change::Update(id, Finding { alert_count, first_event, created: old.created, ..new })
         }
         _ => Change::Create(new),

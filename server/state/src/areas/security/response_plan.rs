@@ -174,7 +174,8 @@ impl<'a> Planner<'a> {
     fn justified(&self, finding: &Finding, subject: &Principal) -> Plan {
         let is_workload = matches!(subject, Principal::Workload(_));
         let is_own = |namespace: &NamespaceName| matches!(subject, Principal::Workload(id) if self.identities.prefixes().owns(namespace, id));
-        let (mut plan, mut first_agents) = (Plan::default(), BTreeMap::new());
+        let mut plan = Plan::default();
+        let mut first_agents = BTreeMap::new();
         for (source, report) in finding.sources.iter().filter(|(_, report)| self.is_recent(report.last_event)) {
             if *source == EvidenceSource::Node {
                 plan.everywhere.extend(&report.steps);

@@ -41,7 +41,8 @@ fn capacity() -> u32 {
 
 #[test]
 fn evicted_request_is_refused_not_executed_again() {
-    let (mut state, node) = (State::new(), Principal::Node(NodeId(1)));
+    let mut state = State::new();
+    let node = Principal::Node(NodeId(1));
     for number in 1..=capacity() {
         store_success(&mut state, &node, id(7, number), u64::from(number));
     }
@@ -79,7 +80,8 @@ fn busy_principal_evicts_only_its_own_records() {
 #[test]
 fn namespace_with_many_workloads_evicts_only_its_own_records() {
     let workload = |path: String| Principal::parse(&format!("spiffe://td/ns/{path}")).expect("valid principal");
-    let (mut full, quiet) = (State::new(), workload("pay/api".to_owned()));
+    let mut full = State::new();
+    let quiet = workload("pay/api".to_owned());
     (1..=2).for_each(|number| store_success(&mut full, &quiet, id(7, number), 1));
     for number in 2..capacity() {
         store_success(&mut full, &workload(format!("evil/{number}")), id(8, number), 2);
@@ -91,9 +93,11 @@ fn namespace_with_many_workloads_evicts_only_its_own_records() {
 
 #[test]
 fn records_and_horizons_last_a_day_whatever_time_the_id_has() {
-    let (mut state, node) = (State::new(), Principal::Node(NodeId(1)));
+    let mut state = State::new();
+    let node = Principal::Node(NodeId(1));
     let start = Time::EPOCH.after(Millis::from_days(1_000));
-    let (old, ahead) = (id(7, 0), id(2 * start.0, 0));
+    let old = id(7, 0);
+    let ahead = id(2 * start.0, 0);
     state.progress_mut().time = start;
     store_success(&mut state, &node, ahead, 1);
     store_success(&mut state, &node, old, 2);
@@ -109,8 +113,10 @@ fn records_and_horizons_last_a_day_whatever_time_the_id_has() {
 
 #[test]
 fn horizon_from_before_a_time_reset_refuses_only_ids_from_the_future() {
-    let (mut state, node) = (State::new(), Principal::Node(NodeId(1)));
-    let (right, wrong) = (Time(1_000), Time::EPOCH.after(Millis::from_days(366)));
+    let mut state = State::new();
+    let node = Principal::Node(NodeId(1));
+    let right = Time(1_000);
+    let wrong = Time::EPOCH.after(Millis::from_days(366));
     state.progress_mut().time = wrong;
     raise_horizon(&mut state, node.clone(), id(wrong.0, 0));
     state.progress_mut().time = right;
@@ -122,7 +128,8 @@ fn horizon_from_before_a_time_reset_refuses_only_ids_from_the_future() {
 
 #[test]
 fn failed_join_is_not_stored() {
-    let (mut state, joiner) = (State::new(), Principal::JoinToken);
+    let mut state = State::new();
+    let joiner = Principal::JoinToken;
     let refused = Err(Refusal::new(Reason::PermissionDenied, "no such token"));
     store(&mut state, &proposal(&joiner, id(7, 1)), &refused, 1);
     assert_eq!(state.idempotency_table().len(), 0, "invalid tokens must not evict the records of valid ones");

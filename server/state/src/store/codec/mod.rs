@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn unset_new_field_keeps_the_encoding() {
-        let (old, new) = (Old::Put { id: 7 }, New::Put { id: 7, note: None });
+        let old = Old::Put { id: 7 };
+        let new = New::Put { id: 7, note: None };
         assert_eq!(encode(&old), encode(&new));
         assert_eq!(decode(&encode(&old)), Ok(new));
     }
@@ -189,7 +190,8 @@ mod tests {
 
     #[test]
     fn row_is_a_table_number_and_a_pair() {
-        let (key, row) = ("name".to_owned(), New::Put { id: 7, note: Some("x".to_owned()) });
+        let key = "name".to_owned();
+        let row = New::Put { id: 7, note: Some("x".to_owned()) };
         let pair = encode(&(&key, &row));
         assert_eq!(encode_row(11, &key, &row), [&[11], &pair[..]].concat());
         assert_eq!(decode_row::<String, Old>(&pair), Err(DecodeError::Lossy));

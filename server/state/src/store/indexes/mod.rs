@@ -184,7 +184,8 @@ impl AcmeIndex {
         if row.authorizations.iter().any(|authorization| authorization.processing().is_some()) {
             set_item(&mut self.processing, key.clone(), is_present);
         }
-        let (namespace, authorizations) = (&key.0, row.authorizations.len());
+        let namespace = &key.0;
+        let authorizations = row.authorizations.len();
         let resize = if is_present { usize::saturating_add } else { usize::saturating_sub };
         self.authorization_count = resize(self.authorization_count, authorizations);
         let total = resize(self.count_of(namespace), authorizations);
@@ -212,7 +213,8 @@ impl Indexes {
                 count(&mut self.version_counts, namespace, true);
             }
         }
-        let (old_name, new_name) = (old.and_then(kms::Key::active_vault_name), new.active_vault_name());
+        let old_name = old.and_then(kms::Key::active_vault_name);
+        let new_name = new.active_vault_name();
         if old_name != new_name {
             old_name.map(|name| self.vault_names.remove(name));
             new_name.map(|name| self.vault_names.insert(name.clone(), new.id));
@@ -230,7 +232,8 @@ impl Indexes {
                 set_item(&mut self.kmip_terms, (term, object.created, key.id), is_present);
             }
         }
-        let (was_due, is_due) = (old.and_then(kms::Key::next_rotation_time), new.next_rotation_time());
+        let was_due = old.and_then(kms::Key::next_rotation_time);
+        let is_due = new.next_rotation_time();
         if was_due != is_due {
             edit_set(&mut self.rotations, namespace, |set| {
                 was_due.map(|due| set.remove(&(due, name.clone())));
@@ -245,7 +248,8 @@ impl Indexes {
             protected: u64::from(key.is_protected()),
             enabled: u64::from(key.enabled),
         };
-        let (old_count, new_count) = (old.map(counts).unwrap_or_default(), counts(new));
+        let old_count = old.map(counts).unwrap_or_default();
+        let new_count = counts(new);
         count.all = count.all.saturating_add(new_count.all).saturating_sub(old_count.all);
         count.protected = count.protected.saturating_add(new_count.protected).saturating_sub(old_count.protected);
         count.enabled = count.enabled.saturating_add(new_count.enabled).saturating_sub(old_count.enabled);

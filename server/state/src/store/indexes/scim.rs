@@ -49,7 +49,8 @@ impl ScimIndex {
             self.set_value(key, attribute, value, is_present);
         }
         count(&mut self.user_counts, &key.0, is_present);
-        let (old, change) = (self.membership_counts.get(&key.0).copied().unwrap_or_default(), user.groups.len());
+        let old = self.membership_counts.get(&key.0).copied().unwrap_or_default();
+        let change = user.groups.len();
         let new = if is_present { old.saturating_add(change) } else { old.saturating_sub(change) };
         set_total(&mut self.membership_counts, &key.0, new);
     }

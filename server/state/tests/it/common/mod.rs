@@ -115,7 +115,8 @@ pub(crate) fn proposal(actor: Principal, command: Command) -> Proposal {
 pub(crate) fn request_id(at: Time, number: u16) -> RequestId {
     let mut id = [0; 16];
     id[..6].copy_from_slice(&at.0.to_be_bytes()[2..]);
-    (id[6], id[8]) = (0x70, 0x80);
+    id[6] = 0x70;
+    id[8] = 0x80;
     id[14..].copy_from_slice(&number.to_be_bytes());
     RequestId(id)
 }
@@ -172,13 +173,15 @@ pub(crate) fn edge() -> AgentName {
 
 /// Returns a command that creates a join token whose ID and secret hash are filled with `number`.
 pub(crate) fn join_token(number: u8, kind: JoinKind, expires: Time) -> Command {
-    let (id, secret_hash) = (TokenId([number; 16]), [number; 32]);
+    let id = TokenId([number; 16]);
+    let secret_hash = [number; 32];
     Command::JoinToken(JoinTokenCommand::Create { id, secret_hash, kind, expires, allowed_namespaces: Vec::new() })
 }
 
 /// Describes a node with the file seal.
 pub(crate) fn node_info(spki: SpkiHash) -> NodeInfo {
-    let (peer_address, api_address) = ("a:1".to_owned(), "a:2".to_owned());
+    let peer_address = "a:1".to_owned();
+    let api_address = "a:2".to_owned();
     NodeInfo { spki, peer_address, api_address, seals: [state::SealKind::File].into() }
 }
 

@@ -75,7 +75,8 @@ pub(super) fn indicators() -> Vec<String> {
 impl Attacks {
     /// Plans the attacks of the run with this number, and writes the earlier history of the dormant identities.
     pub(super) fn new(run: u64, start: u64, fleet: &mut Fleet) -> Self {
-        let (mut random, mut attacks) = (Random::new(!(1 + run)), Vec::new());
+        let mut random = Random::new(!(1 + run));
+        let mut attacks = Vec::new();
         for kind in Kind::ALL {
             let speeds = kind.speeds().iter().cycle().skip((run * ATTACKS_PER_KIND) as usize);
             for speed in speeds.take(ATTACKS_PER_KIND as usize) {
@@ -147,7 +148,9 @@ impl Attacks {
 
 impl Attack {
     fn new(incident: Incident, variant: u64) -> Self {
-        let (next_at, per_minute, targets) = (incident.start, incident.speed, Vec::new());
+        let next_at = incident.start;
+        let per_minute = incident.speed;
+        let targets = Vec::new();
         Self {
             incident,
             variant,
@@ -164,9 +167,11 @@ impl Attack {
 
     /// Writes ten days of work by an operator who then left, and returns the operator's key in the attacker's hands.
     fn write_history(&self, n: usize, fleet: &mut Fleet, random: &mut Random) -> Victim {
-        let (principal, credential) = (format!("operators/former-{n}").into(), format!("key:{:016x}", random.next()));
+        let principal = format!("operators/former-{n}").into();
+        let credential = format!("key:{:016x}", random.next());
         let mut caller = Caller { principal, address: Some(IpAddr::from([172, 16, 0, 100 + n as u8])), credential };
-        let (last_use, key) = (self.next_at - self.incident.speed as u64 * DAY, "namespaces/data/keys/reports");
+        let last_use = self.next_at - self.incident.speed as u64 * DAY;
+        let key = "namespaces/data/keys/reports";
         for call in 0..100 {
             let at = last_use - call / 10 * DAY - call % 10 * 20 * MINUTE;
             fleet.logs.write(caller.use_key(at, Action::Decrypt, key, random.next()));
@@ -178,9 +183,11 @@ impl Attack {
     }
 
     fn pick_victim(&mut self, company: &mut Company, random: &mut Random) -> Option<Victim> {
-        let (at, fleet) = (self.next_at, &mut company.fleet);
+        let at = self.next_at;
+        let fleet = &mut company.fleet;
+        let service = random.index(SERVICES);
         // The last person may be on vacation.
-        let (service, user) = (random.index(SERVICES), OPERATORS + random.index(PEOPLE - OPERATORS - 1));
+        let user = OPERATORS + random.index(PEOPLE - OPERATORS - 1);
         let (instance, _) = fleet.instance(service, at)?;
         let key = fleet.services.get(service)?.key.clone();
         Some(match (self.incident.kind, self.variant % 3) {
@@ -265,12 +272,14 @@ impl Attack {
             Kind::Ransomware => (240, random.between(12, 40)),
             Kind::Tampering | Kind::CanaryKey => (240, random.between(1, 4)),
         };
-        (self.deadline, self.steps_max) = (self.next_at + minutes * MINUTE, steps_max);
+        self.deadline = self.next_at + minutes * MINUTE;
+        self.steps_max = steps_max;
     }
 
     /// Performs one step. Returns `None` if it left no trace, for example because the destination is down.
     fn act(&mut self, at: u64, company: &mut Company, random: &mut Random) -> Option<()> {
-        let (fleet, kind) = (&mut company.fleet, self.incident.kind);
+        let fleet = &mut company.fleet;
+        let kind = self.incident.kind;
         let (caller, key) = match self.victim.as_ref()? {
             Victim::Peer(flow) => return fleet.send(at, *self.targets.first()?, flow.clone(), 1),
             Victim::Service(service) if kind == Kind::TrafficSpike => {

@@ -96,8 +96,9 @@ impl Company {
         {
             let job =
                 if has_identity { self.fleet.add_service(&format!("job-{n}"), 0.0) } else { random.index(SERVICES) };
-            let (time, minutes, batches) =
-                (random.between(HOUR, 5 * HOUR), random.between(10, 40), random.between(1, 6));
+            let time = random.between(HOUR, 5 * HOUR);
+            let minutes = random.between(10, 40);
+            let batches = random.between(1, 6);
             for day in (random.between(0, period)..DAYS).step_by(period as usize) {
                 let at = start + day * DAY + time + random.between(0, 10 * MINUTE);
                 let minutes = (minutes as f64 * random.uniform(0.7, 1.4)) as u64;
@@ -143,7 +144,8 @@ impl Company {
     }
 
     fn plan_disruptions(&mut self, start: u64, random: &mut Random) {
-        let (from, to) = (random.index(SERVICES), random.index(SERVICES));
+        let from = random.index(SERVICES);
+        let to = random.index(SERVICES);
         let retries = [
             Task::RetryDeniedCall(random.index(SERVICES)),
             Task::RetryDeniedCall(random.index(SERVICES)),
@@ -161,7 +163,8 @@ impl Company {
             self.plan(start + random.between(0, DAYS * DAY), random.between(1, 5), Task::Scan);
         }
         // A marketing campaign raises the demand within 15 minutes. It fades over four hours.
-        let (campaign, height) = (office_time(start, 3, random), random.uniform(1.5, 2.0));
+        let campaign = office_time(start, 3, random);
+        let height = random.uniform(1.5, 2.0);
         for minute in 0..=255 {
             let shape = (minute as f64 / 15.0).min((255 - minute) as f64 / 240.0);
             self.plan(campaign + minute * MINUTE, 1, Task::Surge(1.0 + height * shape));
@@ -173,7 +176,8 @@ impl Company {
         match task {
             Task::Deploy(position) => {
                 let service = fleet.services.get(position)?;
-                let (entry, instances) = (service.workload.resource("entries"), service.instances.len() as u64);
+                let entry = service.workload.resource("entries");
+                let instances = service.instances.len() as u64;
                 fleet.logs.write(ci_job("deploy", &mut fleet.random).call(now, Action::UpdateEntry, &entry));
                 for n in 0..instances {
                     self.plan(now + (2 * n + 1) * MINUTE, 1, Task::Start(position));
@@ -199,7 +203,8 @@ impl Company {
                 }
             }
             Task::NewDependency => {
-                let (from, to) = (fleet.random.index(SERVICES), fleet.random.index(SERVICES));
+                let from = fleet.random.index(SERVICES);
+                let to = fleet.random.index(SERVICES);
                 let peak = fleet.random.uniform(1.0, 20.0);
                 fleet.add_edge(from, to, peak);
                 self.perform(Task::Deploy(from), now);
@@ -250,7 +255,8 @@ impl Company {
             Task::Backup => fleet.logs.write(Caller::local("nodes/1").call(now, Action::CreateBackup, "")),
             Task::RenewalWave => (0..HOSTS).for_each(|host| fleet.expire_svids(host)),
             Task::Outage { host, minutes } => {
-                let (agent, state) = (Caller::agent(host), fleet.hosts.get_mut(host)?);
+                let agent = Caller::agent(host);
+                let state = fleet.hosts.get_mut(host)?;
                 state.offline_until = state.offline_until.max(now + minutes.max(1) * MINUTE);
                 for action in [Action::WatchAgent, Action::WatchMesh] {
                     fleet.logs.write(agent.call(state.offline_until, action, &agent.principal));

@@ -85,7 +85,9 @@ struct Svid {
 
 impl Fleet {
     pub(super) fn new(seed: u64, start: u64) -> Self {
-        let (random, logs, hosts) = (Random::new(seed), Logs::default(), [Host::default(); HOSTS]);
+        let random = Random::new(seed);
+        let logs = Logs::default();
+        let hosts = [Host::default(); HOSTS];
         let mut fleet = Self { random, logs, hosts, services: Vec::new(), edges: Vec::new(), surge: 1.0 };
         // The rates form fixed geometric series, so that all seeds have about the same volume.
         for n in 0..SERVICES {
@@ -126,7 +128,8 @@ impl Fleet {
     /// Adds an edge, unless it exists or is a loop.
     pub(super) fn add_edge(&mut self, from: usize, to: usize, peak: f64) {
         if from != to && !self.has_edge(from, to) {
-            let (load, paths) = (Load::new(peak, &mut self.random), self.random.between(1, 3));
+            let load = Load::new(peak, &mut self.random);
+            let paths = self.random.between(1, 3);
             self.edges.push(Edge { from, to, load, paths });
         }
     }
@@ -179,8 +182,8 @@ impl Fleet {
     /// Returns allowed requests from one instance of a service to another service.
     pub(super) fn flow(&mut self, from: usize, to: usize, at: u64) -> Option<Flow> {
         let (Instance { address, .. }, certificate) = self.instance(from, at)?;
-        let (peer, destination) =
-            (self.services.get(from)?.workload.id.clone(), self.services.get(to)?.workload.clone());
+        let peer = self.services.get(from)?.workload.id.clone();
+        let destination = self.services.get(to)?.workload.clone();
         Some(Flow { certificate, address, path: 0, is_denied: false, peer, destination })
     }
 
@@ -223,7 +226,8 @@ impl Fleet {
         for _ in 0..self.random.poisson(mean) {
             let at = now + self.random.between(0, MINUTE);
             let Some(caller) = self.caller(position, at) else { continue };
-            let (service, random) = (self.services.get(position)?, &mut self.random);
+            let service = self.services.get(position)?;
+            let random = &mut self.random;
             let record = if random.chance(service.decrypt_share) {
                 let items = random.between(1, service.batch_max + 1);
                 caller.decrypt(at, &service.key, (0..items).map(|_| service.context(random)).collect())
@@ -243,7 +247,9 @@ impl Fleet {
 
     fn send_requests(&mut self, edge: usize, now: u64, demand: f64) -> Option<()> {
         let edge = self.edges.get_mut(edge)?;
-        let (from, to, paths) = (edge.from, edge.to, edge.paths);
+        let from = edge.from;
+        let to = edge.to;
+        let paths = edge.paths;
         let mean = edge.load.next_mean(demand, &mut self.random);
         // Busy edges send their requests in groups, which is cheaper to simulate and has the same effect on reports.
         let requests = self.random.poisson(mean);
@@ -283,7 +289,8 @@ impl Service {
 
     /// Obtains an SVID for a host if it has none, or if about half of its lifetime has passed.
     fn renew(&mut self, host: usize, now: u64, random: &mut Random, logs: &mut Logs) {
-        let (svid, ttl) = (self.svids.entry(host).or_default(), self.svid_ttl);
+        let svid = self.svids.entry(host).or_default();
+        let ttl = self.svid_ttl;
         if svid.renew_at <= now {
             *svid = Svid {
                 certificate: random.next(),

@@ -114,7 +114,8 @@ impl Logs {
 impl Agent {
     /// Returns what the agent reports at the tick at `at`.
     fn tick(&mut self, at: u64) -> Vec<(Flow, Tally)> {
-        let (mut flows, mut due) = (self.ticks.remove(&at).unwrap_or_default(), Vec::new());
+        let mut flows = self.ticks.remove(&at).unwrap_or_default();
+        let mut due = Vec::new();
         for Flow { destination, certificate, .. } in flows.keys() {
             let create = || Summarizer::new(mix(at ^ certificate));
             self.summarizers.entry(Rc::clone(&destination.namespace)).or_insert_with(create);

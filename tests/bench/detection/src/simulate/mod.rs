@@ -34,7 +34,8 @@ pub(crate) struct SimulateArgs {
 }
 
 pub(crate) fn run(args: &SimulateArgs) -> Result<(), String> {
-    let (mut detections, mut false_findings) = (Vec::new(), Vec::new());
+    let mut detections = Vec::new();
+    let mut false_findings = Vec::new();
     for run in 0..args.runs {
         let mut leader = leader()?;
         let incidents = generate(run, args.minutes * MINUTE, |arrival, record| leader.receive(arrival, record))?;

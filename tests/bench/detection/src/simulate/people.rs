@@ -92,7 +92,8 @@ impl Person {
     fn work(&mut self, now: u64, fleet: &mut Fleet) -> Option<()> {
         let caller = self.caller(now, fleet);
         let Fleet { random, logs, services, .. } = fleet;
-        let (at, service) = (now + random.between(0, MINUTE), services.get(self.service)?);
+        let at = now + random.between(0, MINUTE);
+        let service = services.get(self.service)?;
         let action = if self.is_support && random.chance(0.6) { Action::Decrypt } else { *random.pick(&READS)? };
         if random.chance(0.02) {
             // A typo or the wrong namespace, tried up to three times.

@@ -73,7 +73,8 @@ async fn forbidden_and_missing_resources_are_indistinguishable() {
         );
         errors.0
     };
-    let (existing, missing) = (collect_errors("there").await, collect_errors("three").await);
+    let existing = collect_errors("there").await;
+    let missing = collect_errors("three").await;
     assert_eq!(existing.replace("`there`", "`three`"), missing);
     expect![[r#"
         get: key `there` was not found, or you may not see it (NOT_FOUND)

@@ -108,7 +108,8 @@ fn check_text_form(cluster: &Cluster, dir: &Path, plaintext: &[u8]) {
     }
     run("key rotate orders");
     for length in lengths {
-        let (name, before) = (format!("text-{length}"), read(&format!("text-{length}")));
+        let name = format!("text-{length}");
+        let before = read(&format!("text-{length}"));
         write("copy", &run(&format!("crypto rewrap --in @{name}")));
         run(&format!("crypto rewrap @{name}"));
         for name in [&name, "copy"] {
@@ -159,8 +160,10 @@ fn check_recipient_options(cluster: &Cluster, dir: &Path, plaintext: &[u8]) {
 /// error message.
 #[track_caller]
 fn assert_decrypt_fails(cluster: &Cluster, dir: &Path, context: &[&str], case: &str) -> String {
-    let (damaged, out) = (dir.join("damaged"), dir.join("out"));
-    let (damaged, out) = (damaged.to_str().expect("text"), out.to_str().expect("text"));
+    let damaged = dir.join("damaged");
+    let out = dir.join("out");
+    let damaged = damaged.to_str().expect("text");
+    let out = out.to_str().expect("text");
     let before = list_dir(dir);
     let to_file = cluster.cli(&cluster.root, &[&["decrypt", "--in", damaged, "--out", out], context].concat());
     let message = String::from_utf8(to_file.stderr).expect("text");

@@ -11,10 +11,11 @@ use crate::support::{Cluster, ClusterSpec, Node, Operator, create_join_token, se
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn used_expired_and_foreign_tokens_are_rejected() {
-    let (cluster, other) =
-        (Cluster::start(ClusterSpec::with_nodes(1)).await, Cluster::start(ClusterSpec::with_nodes(1)).await);
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let other = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let root = cluster.client().await;
-    let (first, second) = (unenrolled_client(&cluster, "first").await, unenrolled_client(&cluster, "second").await);
+    let first = unenrolled_client(&cluster, "first").await;
+    let second = unenrolled_client(&cluster, "second").await;
     let redeem = |token: &str| RedeemTokenRequest { token: token.into(), ..Default::default() };
     let mut errors = ErrorTranscript::default();
 

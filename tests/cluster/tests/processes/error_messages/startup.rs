@@ -135,12 +135,14 @@ fn operator_key_opens_only_with_its_current_passphrase() {
 /// Starts two single-node clusters, then swaps files between their data directories.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_from_another_cluster_prevent_startup() {
-    let (mut first, mut second) =
-        (Cluster::start(ClusterSpec::with_nodes(1)).await, Cluster::start(ClusterSpec::with_nodes(1)).await);
+    let mut first = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let mut second = Cluster::start(ClusterSpec::with_nodes(1)).await;
     first.nodes[0].stop();
     second.nodes[0].stop();
-    let (own_dir, other_dir) = (first.nodes[0].dir().to_owned(), second.nodes[0].dir().to_owned());
-    let (own_id, other_id) = (first.id, second.id);
+    let own_dir = first.nodes[0].dir().to_owned();
+    let other_dir = second.nodes[0].dir().to_owned();
+    let own_id = first.id;
+    let other_id = second.id;
 
     let mut assert_startup_error = |expected: Expect| {
         first.nodes[0].start(&[]);

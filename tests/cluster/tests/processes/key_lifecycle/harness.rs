@@ -47,7 +47,8 @@ impl Harness {
             ..ClusterSpec::with_nodes(3)
         })
         .await;
-        let (client, disks) = (cluster.client().await, NodeDisk::for_cluster(&cluster));
+        let client = cluster.client().await;
+        let disks = NodeDisk::for_cluster(&cluster);
         allow_zero_waiting_period(&client).await;
         let model = Model { keys: Vec::new(), wrapping_public_key: create_wrapping_key(&client).await };
         Self {
@@ -137,7 +138,8 @@ impl Harness {
     /// bytes that it then searches, which proves that it is searching the right data.
     fn assert_no_plaintext_secrets(&self) {
         let persisted: Vec<&[u8]> = self.persisted.iter().map(Vec::as_slice).collect();
-        let (mut scanner, namespace_key) = (SecretScanner::default(), self.disks[0].keys.namespace_key(&persisted));
+        let mut scanner = SecretScanner::default();
+        let namespace_key = self.disks[0].keys.namespace_key(&persisted);
         scanner.add("the passphrase", PASSPHRASE.as_bytes());
         scanner.add("the message", MESSAGE);
         scanner.add("the namespace key", namespace_key.expose());
@@ -174,7 +176,9 @@ impl Harness {
     }
 
     async fn create_sample(&self, key: usize) -> Vec<u8> {
-        let (crypto, name, message) = (self.client.crypto(), name(key), MESSAGE.to_vec());
+        let crypto = self.client.crypto();
+        let name = name(key);
+        let message = MESSAGE.to_vec();
         if self.model.keys[key].0 == KeyKind::Aes {
             let encrypt = kms::EncryptRequest { name, plaintext: message, ..Default::default() };
             crypto.encrypt(encrypt).await.expect("encrypts").ciphertext
@@ -188,7 +192,8 @@ impl Harness {
             let decrypt = kms::DecryptRequest { parent: PARENT.into(), ciphertext: sample, ..Default::default() };
             client.crypto().decrypt(decrypt).await.map(|response| assert_eq!(response.plaintext, MESSAGE))
         } else {
-            let (name, message) = (name(key), MESSAGE.to_vec());
+            let name = name(key);
+            let message = MESSAGE.to_vec();
             let verify = kms::VerifyRequest { name, version, message, signature: sample, ..Default::default() };
             client.crypto().verify(verify).await.map(drop)
         }

@@ -54,7 +54,8 @@ async fn run_case(first_kind: KeyKind, steps: Vec<(Operation, Option<CrashPoint>
     harness.apply(harness.model.create(first_kind), None).await;
     for (operation, crash_point) in steps {
         let model = &harness.model;
-        let (old_versions, keys) = (model.old_versions(), model.keys.len());
+        let old_versions = model.old_versions();
+        let keys = model.keys.len();
         let change = match operation {
             Operation::Create(kind) => model.create(kind),
             Operation::Rotate(key) => model.rotate(key.index(keys)),

@@ -137,7 +137,8 @@ impl Model {
 
     /// Applies a change to the model. Returns false if the cluster must refuse the change.
     pub(super) fn apply(&mut self, change: &Change) -> bool {
-        let (key, index) = (change.version.0, change.version.1 as usize - 1);
+        let key = change.version.0;
+        let index = change.version.1 as usize - 1;
         match change.action {
             _ if self.state(change.version) == Some(Destroyed) => return false,
             Action::Create(kind, _) => self.keys.push((kind, vec![Enabled])),
@@ -163,7 +164,9 @@ impl Change {
 
     pub(super) async fn send(&self, client: &Client) -> Result<kms::Key, Error> {
         let (key, version) = self.version;
-        let (keys, name, request_id) = (client.keys(), name(key), self.id.clone());
+        let keys = client.keys();
+        let name = name(key);
+        let request_id = self.id.clone();
         match self.action {
             Action::Create(kind, ref material) => {
                 let create = kms::CreateKeyRequest {
@@ -176,7 +179,8 @@ impl Change {
                 if material.is_none() {
                     return keys.create(kms::CreateKeyRequest { request_id, ..create }).await;
                 }
-                let (key, material) = (Some(create), material.clone());
+                let key = Some(create);
+                let material = material.clone();
                 keys.import(kms::ImportKeyRequest { key, material, request_id, ..Default::default() }).await
             }
             Action::Rotate => keys.rotate(kms::RotateKeyRequest { name, request_id, ..Default::default() }).await,

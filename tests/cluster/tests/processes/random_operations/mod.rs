@@ -62,7 +62,8 @@ async fn nodes_recover_and_serve_after_random_operations() {
     log(&format!("CHANCERY_TEST_SEED={seed} CHANCERY_TEST_STEPS={steps}"));
     let mut scenario = Scenario::start(seed).await;
     scenario.check().await;
-    let (mut round, started) = (Vec::new(), Instant::now());
+    let mut round = Vec::new();
+    let started = Instant::now();
     for step in 1..=steps {
         if round.is_empty() {
             round = ROUND.to_vec();
@@ -102,7 +103,8 @@ impl Scenario {
             cli(&cluster, &command.split(' ').collect::<Vec<_>>()).expect("creates");
         }
         let ciphertext = encrypt_with_new_key(&cluster.client().await, "orders").await;
-        let (voters, running) = ((0..3).collect(), (0..3).collect());
+        let voters = (0..3).collect();
+        let running = (0..3).collect();
         Self {
             cluster,
             random: SplitMix64(seed),
@@ -177,7 +179,8 @@ impl Scenario {
         log(&format!("  node-{} is removed", node + 1));
         self.running.remove(&node);
         self.voters.remove(&node);
-        let (client, number) = (self.client().await, node as u64 + 1);
+        let client = self.client().await;
+        let number = node as u64 + 1;
         // The command is refused while a voter is slow to respond.
         wait_until("the node to be removed", async || {
             cli(&self.cluster, &["cluster", "remove", &number.to_string()]).inspect_err(|error| log(error)).is_ok()
@@ -209,8 +212,10 @@ impl Scenario {
     /// On a busy machine, a node's lease can expire between the status check and the call. The test therefore fails
     /// only when the same node has failed three such calls.
     async fn check(&self) {
-        let (client, started) = (self.client().await, Instant::now());
-        let (mut pending, mut failures) = (self.running.clone(), Vec::new());
+        let client = self.client().await;
+        let started = Instant::now();
+        let mut pending = self.running.clone();
+        let mut failures = Vec::new();
         while !pending.is_empty() {
             let status = status(&client).await.unwrap_or_default();
             let healthy = healthy_nodes(&status);

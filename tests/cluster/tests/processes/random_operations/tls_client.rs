@@ -48,9 +48,11 @@ impl TlsClient {
             .with_root_certificates(root_store(roots))
             .with_client_cert_resolver(Arc::new(identity.clone()));
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let (config, target) = (Arc::new(config), address.clone());
+        let config = Arc::new(config);
+        let target = address.clone();
         let connector = tower::service_fn(move |_| {
-            let (config, target) = (Arc::clone(&config), target.clone());
+            let config = Arc::clone(&config);
+            let target = target.clone();
             async move { handshake(&target, target.host().into_owned(), config).await.map(TokioIo::new) }
         });
         let endpoint =

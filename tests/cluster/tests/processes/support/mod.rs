@@ -62,7 +62,9 @@ impl Cluster {
         let mut nodes: Vec<_> = (1..=spec.nodes).map(|number| Node::new(dir.path(), number, spec)).collect();
         let mut root = Operator::new(&dir.path().join("root"), "operators/root");
         let launched = must(launcher::Cluster::init(&mut nodes[0], "test.chancery", root.signer()).await);
-        let (id, key_hash, client) = (launched.id, launched.key_hash, launched.client.clone());
+        let id = launched.id;
+        let key_hash = launched.key_hash;
+        let client = launched.client.clone();
         root.save_profile(id, key_hash, &nodes);
         let mut cluster = Self { nodes, root, id, key_hash, launched, dir, spec };
         if spec.short_lease {

@@ -71,7 +71,8 @@ impl NodeDisk {
         let (term, rest) = bytes.split_first_chunk()?;
         let (index, rest) = rest.split_first_chunk()?;
         let (ciphertext, rest) = split_length_prefixed(rest)?;
-        let (term, index) = (u64::from_be_bytes(*term), u64::from_be_bytes(*index));
+        let term = u64::from_be_bytes(*term);
+        let index = u64::from_be_bytes(*index);
         Some((
             LogEntry { term, payload: self.keys.decrypt_record(self.node_id, KIND_LOG, &[term, index], ciphertext)? },
             rest,
@@ -82,8 +83,10 @@ impl NodeDisk {
     /// | length(4) | ciphertext`.
     fn decrypt_snapshot(&self, name: &str, bytes: &[u8]) -> Option<Vec<u8>> {
         let (next, term) = name.split_once('-')?;
-        let (next, term) = (next.parse().ok()?, term.parse().ok()?);
-        let (mut rest, mut state) = (bytes.strip_prefix(b"CHsnaps1")?, Vec::new());
+        let next = next.parse().ok()?;
+        let term = term.parse().ok()?;
+        let mut rest = bytes.strip_prefix(b"CHsnaps1")?;
+        let mut state = Vec::new();
         for number in 0.. {
             let Some((&part, record)) = rest.split_first() else { break };
             let (ciphertext, after) = split_length_prefixed(record)?;

@@ -32,7 +32,8 @@ impl NodeKeys {
         let params = Params::new(number(&cost["memory_kib"]), number(&cost["iterations"]), number(&cost["lanes"]));
         let salt: [u8; 16] = bytes(&cost["salt"]).try_into().expect("16 bytes");
         let key = password::derive(passphrase.as_bytes(), &salt, params.expect("Argon2 parameters should be valid"));
-        let (cluster, epoch) = (bytes(&seal["cluster"]), number(&newest["epoch"]).to_be_bytes());
+        let cluster = bytes(&seal["cluster"]);
+        let epoch = number(&newest["epoch"]).to_be_bytes();
         let aad = [b"chancery seal v1".as_slice(), &cluster, &epoch, &bytes(&newest["id"])].concat();
         let root =
             sealed_box::open(&key, &aad, &bytes(&newest["sealed"])).expect("passphrase should decrypt the root key");
@@ -68,7 +69,8 @@ impl NodeKeys {
         let key = kdf::extract_sha512(salt, self.derive_key("storage").expose()).expand(&info);
         let position: Vec<u8> = position.iter().flat_map(|part| part.to_be_bytes()).collect();
         let aad = [&[kind], self.cluster_id.as_slice(), &node, &position].concat();
-        let (nonce, mut buffer) = ([&[0; 4], counter].concat().try_into().ok()?, ciphertext.to_vec());
+        let nonce = [&[0; 4], counter].concat().try_into().ok()?;
+        let mut buffer = ciphertext.to_vec();
         aead::Key::new(key.expose()).open(nonce, &aad, &mut buffer).ok()?;
         Some(buffer)
     }

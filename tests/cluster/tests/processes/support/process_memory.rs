@@ -43,7 +43,8 @@ pub(crate) fn read_mappings(pid: u32) -> Result<Vec<Mapping>, Error> {
     }
     mappings.retain(|(_, mapping)| mapping.flags.iter().any(|flag| flag == "wr"));
     for (range, mapping) in &mut mappings {
-        let (mut page, mut follows_zeros) = ([0; PAGE_BYTES], false);
+        let mut page = [0; PAGE_BYTES];
+        let mut follows_zeros = false;
         for address in range.clone().step_by(PAGE_BYTES) {
             // Treat a mapping as empty if it was unmapped in the meantime or is inaccessible to debuggers.
             if memory.read_exact_at(&mut page, address).is_err() {

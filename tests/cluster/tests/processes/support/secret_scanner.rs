@@ -53,8 +53,10 @@ impl SecretScanner {
     pub(crate) fn scan(&self, haystack: &[u8]) -> BTreeSet<&str> {
         // This searches hundreds of megabytes in a debug build, where an iterator costs several calls per byte. A plain
         // loop skips the positions whose first two bytes start no pattern.
-        let (is_prefix, mut matches) = (self.is_prefix.as_slice(), BTreeSet::new());
-        let (mut offset, end) = (0, haystack.len());
+        let is_prefix = self.is_prefix.as_slice();
+        let mut matches = BTreeSet::new();
+        let mut offset = 0;
+        let end = haystack.len();
         while offset + 1 < end {
             if is_prefix[(haystack[offset] as usize) << 8 | haystack[offset + 1] as usize] {
                 let candidates = &self.by_prefix[&[haystack[offset], haystack[offset + 1]]];
@@ -69,7 +71,8 @@ impl SecretScanner {
 
 /// Returns every regular file under `dir`, recursively.
 pub(crate) fn files_under(dir: &Path) -> Vec<PathBuf> {
-    let (mut files, mut pending_dirs) = (Vec::new(), vec![dir.to_owned()]);
+    let mut files = Vec::new();
+    let mut pending_dirs = vec![dir.to_owned()];
     while let Some(dir) = pending_dirs.pop() {
         for entry in std::fs::read_dir(&dir).expect("lists") {
             let entry = entry.expect("should read a directory entry");

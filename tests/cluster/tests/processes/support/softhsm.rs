@@ -32,7 +32,8 @@ impl SoftHsm {
     pub(crate) fn new(dir: &Path, pin: &str) -> Self {
         let module = MODULE_PATHS.into_iter().find(|module| Path::new(module).exists());
         let module = module.expect("SoftHSM 2 should be installed");
-        let (token_dir, softhsm_config) = (dir.join("tokens"), dir.join("softhsm2.conf"));
+        let token_dir = dir.join("tokens");
+        let softhsm_config = dir.join("softhsm2.conf");
         std::fs::create_dir(&token_dir).expect("should create the token directory");
         let contents = format!("directories.tokendir = {}\nobjectstore.backend = file\n", token_dir.display());
         std::fs::write(&softhsm_config, contents).expect("writes");

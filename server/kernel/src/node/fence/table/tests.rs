@@ -223,7 +223,8 @@ impl Simulation {
         let others = (0..NODES).filter(|n| *n != leader).map(|n| NodeId(n as u64));
         self.table = LeaseTable::after_election(self.table.term() + 1, self.clock(leader), others, LEASE);
         // Clients with a pending fence retry at the new leader.
-        let (now, fences) = (self.clock(leader), std::mem::take(&mut self.fences));
+        let now = self.clock(leader);
+        let fences = std::mem::take(&mut self.fences);
         self.fences = fences.into_iter().map(|(index, _)| (index, now)).collect();
         self.fences.iter().for_each(|(index, _)| self.table.fence(*index));
     }
@@ -241,7 +242,8 @@ impl Simulation {
                 5 if node != self.leader => self.restart(node),
                 6..=11 => {
                     self.committed += 1;
-                    let (index, now) = (self.committed, self.clock(self.leader));
+                    let index = self.committed;
+                    let now = self.clock(self.leader);
                     self.nodes[self.leader].applied = index;
                     self.fences.push((index, now));
                     self.table.fence(index);
@@ -260,7 +262,8 @@ impl Simulation {
 
     fn restart(&mut self, node: usize) {
         self.nodes[node].request_number += 1;
-        (self.nodes[node].lease, self.nodes[node].grant) = (None, GrantId::default());
+        self.nodes[node].lease = None;
+        self.nodes[node].grant = GrantId::default();
         // The node restarts from a snapshot and receives the later entries afterward.
         self.nodes[node].applied -= self.random_below(3).min(self.nodes[node].applied);
     }
@@ -268,11 +271,13 @@ impl Simulation {
     fn renew(&mut self, node: usize) {
         let sent = self.clock(node);
         if node == self.leader {
-            (self.nodes[node].lease, self.nodes[node].grant) = (Some((sent, LEASE)), GrantId::default());
+            self.nodes[node].lease = Some((sent, LEASE));
+            self.nodes[node].grant = GrantId::default();
             return;
         }
         let Node { request_number, applied, grant, .. } = self.nodes[node];
-        let (remaining_lease, to_term) = (self.remaining_lease(node), self.table.term());
+        let remaining_lease = self.remaining_lease(node);
+        let to_term = self.table.term();
         // A new request supersedes the previous one.
         self.nodes[node].request_number = request_number + 1;
         self.send(
@@ -309,7 +314,8 @@ impl Simulation {
                     if to_term != self.table.term() => {}
                 Message::Applied { from, index, .. } => self.table.record_applied(NodeId(from as u64), index),
                 Message::LeaseRequest { from, request_number, sent, remaining_lease, grant, applied, .. } => {
-                    let (id, received) = (NodeId(from as u64), self.clock(self.leader));
+                    let id = NodeId(from as u64);
+                    let received = self.clock(self.leader);
                     self.table.record_remaining(id, received, grant, remaining_lease);
                     self.table.record_applied(id, applied);
                     if self.table.is_applied(id, self.table.fenced_index()) {
@@ -321,7 +327,8 @@ impl Simulation {
                     // The node catches up with the committed entries before it accepts the lease.
                     if self.nodes[to].request_number == request_number && !self.nodes[to].partitioned {
                         self.nodes[to].applied = self.nodes[to].applied.max(self.committed);
-                        (self.nodes[to].lease, self.nodes[to].grant) = (Some((sent, LEASE)), grant);
+                        self.nodes[to].lease = Some((sent, LEASE));
+                        self.nodes[to].grant = grant;
                     }
                 }
             }

@@ -28,7 +28,8 @@ pub(crate) fn rewind(ctx: &mut ApplyContext<'_>, correction: &Correction) {
 fn withdraw_authorities(ctx: &mut ApplyContext<'_>, correction: &Correction) {
     let authorities: Vec<Authority> = ctx.state.authorities().cloned().collect();
     let sequence = ctx.state.sequence_at(ctx.revision);
-    let (mut removed, mut tainted) = (Vec::new(), Vec::new());
+    let mut removed = Vec::new();
+    let mut tainted = Vec::new();
     for mut authority in authorities {
         let may_have_signed = authority.activated.is_some()
             && authority.deactivated.is_none_or(|at| correction.is_wrong(at))

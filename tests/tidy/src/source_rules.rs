@@ -1,5 +1,5 @@
 //! Checks on Rust source files: module docs are present, no unfinished code, no fixed sleeps in tests, lint
-//! suppressions have reasons, and `unsafe` is confined to three files.
+//! suppressions have reasons, `unsafe` is confined to three files, and each value has its own `let`.
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use syn::spanned::Spanned;
@@ -73,6 +73,21 @@ pub fn check_lint_reasons(source: &RustFile) -> Vec<String> {
             && !inner.stream().into_iter().any(|t| matches!(&t, TokenTree::Ident(i) if i == "reason"))
         {
             violations.push(format!("{}:{}: `{name}` without a `reason`", source.path, name.span().start().line));
+        }
+    });
+    violations
+}
+
+/// Reports `let (a, b) = (x, y);` and `let [a, b] = [x, y];`, including inside macros.
+pub fn check_combined_lets(source: &RustFile) -> Vec<String> {
+    let mut violations = Vec::new();
+    for_each_token_suffix(source.tokens.clone(), &mut |tokens| {
+        if let [TokenTree::Ident(keyword), rest @ ..] = tokens
+            && keyword == "let"
+            && is_combined_binding(rest)
+        {
+            let line = keyword.span().start().line;
+            violations.push(format!("{}:{line}: `let` binds several values; write one `let` for each", source.path));
         }
     });
     violations
@@ -181,18 +196,46 @@ fn is_lint_list(tokens: TokenStream) -> bool {
     first.first().is_some_and(|n| is_lint(n)) && first.get(1).is_none_or(|p| p == ":" || p == ",")
 }
 
+/// Returns whether the tokens after a `let` build a tuple or an array only to destructure it. `let … else` and `if let`
+/// do not count, because they match several values at once.
+fn is_combined_binding(tokens: &[TokenTree]) -> bool {
+    // Skip the type annotation, if there is one.
+    let mut after_type = tokens.iter().skip_while(|token| !is_punct(token, '=') && !is_punct(token, ';'));
+    tokens.first().is_some_and(is_tuple_or_array)
+        && after_type.next().is_some_and(|token| is_punct(token, '='))
+        && after_type.next().is_some_and(is_tuple_or_array)
+        && after_type.next().is_some_and(|token| is_punct(token, ';'))
+}
+
+fn is_tuple_or_array(token: &TokenTree) -> bool {
+    let TokenTree::Group(group) = token else { return false };
+    matches!(group.delimiter(), Delimiter::Parenthesis | Delimiter::Bracket)
+        && group.stream().into_iter().any(|inner| is_punct(&inner, ','))
+}
+
+fn is_punct(token: &TokenTree, character: char) -> bool {
+    matches!(token, TokenTree::Punct(punct) if punct.as_char() == character)
+}
+
 /// Calls `visit_pair` with every pair of adjacent tokens, at every nesting depth.
 fn for_each_token_pair(stream: TokenStream, visit_pair: &mut impl FnMut(&TokenTree, &TokenTree)) {
-    let trees: Vec<_> = stream.into_iter().collect();
-    for pair in trees.windows(2) {
-        if let [first, second] = pair {
+    for_each_token_suffix(stream, &mut |tokens| {
+        if let [first, second, ..] = tokens {
             visit_pair(first, second);
         }
-    }
-    for tree in trees {
-        if let TokenTree::Group(group) = tree {
-            for_each_token_pair(group.stream(), visit_pair);
+    });
+}
+
+/// Calls `visit_suffix` for every token at every nesting depth, with the tokens from there to the end of its group.
+fn for_each_token_suffix(stream: TokenStream, visit_suffix: &mut impl FnMut(&[TokenTree])) {
+    let trees: Vec<_> = stream.into_iter().collect();
+    let mut suffix = trees.as_slice();
+    while let [first, rest @ ..] = suffix {
+        visit_suffix(suffix);
+        if let TokenTree::Group(group) = first {
+            for_each_token_suffix(group.stream(), visit_suffix);
         }
+        suffix = rest;
     }
 }
 
@@ -237,6 +280,26 @@ mod tests {
         assert_eq!(check(check_lint_reasons, "a.rs", "#![expect(missing_docs)]"), 1);
         assert_eq!(check(check_lint_reasons, "a.rs", "#[expect(clippy::panic, reason = \"why\")] fn a() {}"), 0);
         assert_eq!(check(check_lint_reasons, "a.rs", "fn a() { b().expect(\"c\"); d().expect(some_message()); }"), 0);
+    }
+
+    #[test]
+    fn let_with_several_values_is_reported() {
+        for (statement, expected) in [
+            ("let (a, b) = (x, y);", 1),
+            ("let (mut a, (b, _), c): (u8, _, Vec<u8>) = (0, pair(), Vec::new());", 1),
+            ("let [a, b] = [x, y];", 1),
+            ("select! { () = stop => { let (a, b) = (x, y); } }", 1),
+            ("let (a, b) = pair(x, y);", 0),
+            ("let pair = (x, y);", 0),
+            ("let (a, b) = if c { (x, y) } else { (y, x) };", 0),
+            ("let [a, b] = [x, y].map(f);", 0),
+            ("let (Some(a), Some(b)) = (x, y) else { return };", 0),
+            ("if let (Some(a), Some(b)) = (x, y) {};", 0),
+            ("let (a, b); (a, b) = (x, y);", 0),
+        ] {
+            let text = format!("fn a() {{ {statement} }}");
+            assert_eq!(check(check_combined_lets, "a.rs", &text), expected, "{statement}");
+        }
     }
 
     #[test]

@@ -21,6 +21,7 @@ struct SourceReport {
     unfinished: Vec<String>,
     unsafe_code: Vec<String>,
     lint_reasons: Vec<String>,
+    combined_lets: Vec<String>,
     test_sleeps: Vec<String>,
     bans: Vec<String>,
     imports: BTreeMap<String, modules::Imports>,
@@ -40,6 +41,7 @@ static REPORT: LazyLock<SourceReport> = LazyLock::new(|| {
         unfinished: run_check(source_rules::check_unfinished_code),
         unsafe_code: run_check(source_rules::check_unsafe_code),
         lint_reasons: run_check(source_rules::check_lint_reasons),
+        combined_lets: run_check(source_rules::check_combined_lets),
         test_sleeps: run_check(source_rules::check_test_sleeps),
         bans: run_check(lints::check_bans),
         imports: modules::imports_by_crate(&sources),
@@ -94,6 +96,11 @@ fn unsafe_is_confined_to_allowed_files() {
 #[test]
 fn lint_suppressions_have_reasons() {
     assert_no_violations(REPORT.lint_reasons.clone());
+}
+
+#[test]
+fn each_value_has_its_own_let() {
+    assert_no_violations(REPORT.combined_lets.clone());
 }
 
 #[test]

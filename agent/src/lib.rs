@@ -19,6 +19,7 @@
 //!    `matching` selects a caller's entries, and `proxy` finds the services that a proxy may ask about.
 //! 6. `run`: starts and stops everything.
 
+pub mod limits;
 pub mod upstream;
 
 mod attest;

@@ -13,7 +13,6 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use types::limits::TOKEN_CALLS_PER_UID_MAX;
 
 use crate::attest::ProcessAttestor;
 use crate::attest::peer;
@@ -29,6 +28,7 @@ use crate::endpoints::metrics::Metrics;
 use crate::endpoints::router::router;
 use crate::endpoints::socket::{Socket, connection_limiter};
 use crate::error::AgentError;
+use crate::limits::TOKEN_CALLS_PER_UID_MAX;
 use crate::manager::cached_state;
 use crate::manager::cluster_sync::{acknowledge_bundles, watch_cluster};
 use crate::manager::jwt_cache::JwtSvidCache;
@@ -207,7 +207,7 @@ fn run_boxed<'a>(config: Config, shutdown: BoxFuture<'a, ()>) -> BoxFuture<'a, R
 
 async fn run_inner(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Result<(), AgentError> {
     // Do this before enrollment, so that an unsuitable host does not use up the single-use join token.
-    daemon::raise_open_files_limit(types::limits::AGENT_OPEN_FILES_MIN)?;
+    daemon::raise_open_files_limit(crate::limits::AGENT_OPEN_FILES_MIN)?;
     let join_token = config.join_token.take();
     let enrollment = tokio::select! {
         enrollment = enroll(&config, join_token) => enrollment?,

@@ -5,6 +5,7 @@
 //! - [`mesh`] has the data by which agents decide traffic, and [`traffic`] decides when they report it.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub mod limits;
 pub mod mesh;
 pub mod provider;
 pub mod traffic;

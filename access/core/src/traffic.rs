@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::limits::{AGENT_TRAFFIC_BYTES_MAX, TRAFFIC_SUMMARY_INTERVAL};
 use types::{Millis, Time};
+
+use crate::limits::{AGENT_TRAFFIC_BYTES_MAX, TRAFFIC_SUMMARY_INTERVAL};
 
 /// The time between two calls of [`Summarizer::tick`].
 pub const TICK: Millis = Millis::from_secs(10);
@@ -15,7 +16,7 @@ pub const TICK: Millis = Millis::from_secs(10);
 const MINUTE_TICKS: usize = 6;
 const SUMMARY_TICKS: u64 = TRAFFIC_SUMMARY_INTERVAL.0 / TICK.0;
 /// A pair's rate is known for three minutes. A pair without traffic in that time is reported and forgotten, which must
-/// happen within [`types::limits::TRAFFIC_GRACE_PERIOD`] in case its entry was deleted.
+/// happen within [`crate::limits::TRAFFIC_GRACE_PERIOD`] in case its entry was deleted.
 const HISTORY_TICKS: usize = 3 * MINUTE_TICKS;
 /// A minute is a sharp rise above this multiple of the pair's usual minute, and above [`RISE_MIN`] decisions.
 const RISE_FACTOR: u64 = 2;
@@ -320,7 +321,7 @@ mod tests {
     fn idle_pair_is_reported_within_the_grace_period_and_is_new_again() {
         let records = run(HOUR + 59, |tick| Vec::from_iter((tick <= HOUR || tick == HOUR + 30).then_some((CALL, 1))));
         assert_eq!(later_ticks(&records), [18, 30]);
-        const { assert!(18 * TICK.0 + 60_000 < types::limits::TRAFFIC_GRACE_PERIOD.0) };
+        const { assert!(18 * TICK.0 + 60_000 < crate::limits::TRAFFIC_GRACE_PERIOD.0) };
     }
 
     #[test]

@@ -2,9 +2,9 @@
 
 use std::hash::{Hash, Hasher};
 
-use types::limits::POSTURE_AGE_MAX;
 use types::{Action, Millis, Posture, Time};
 
+use crate::limits::POSTURE_AGE_MAX;
 use crate::request::Context;
 
 /// An attribute of Cedar's `context`.

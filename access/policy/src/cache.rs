@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 
 use parking_lot::RwLock;
-use types::limits::POLICY_CACHE_BYTES_MAX;
+
+use crate::limits::POLICY_CACHE_BYTES_MAX;
 
 const SHARDS: usize = 16;
 /// Longer keys are not cached, so that a few of them cannot evict everything else.

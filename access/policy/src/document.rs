@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cedar_policy::PolicyId;
 use cedar_policy::ffi::DetailedError;
-use types::limits::{
+use types::{NamespaceName, PolicyName};
+
+use crate::limits::{
     NAME_BYTES_MAX, POLICY_DEPTH_MAX, POLICY_DIAGNOSTICS_MAX, POLICY_PATTERN_BYTES_MAX, POLICY_SET_BYTES_MAX,
     POLICY_STATEMENTS_MAX,
 };
-use types::{NamespaceName, PolicyName};
-
 use crate::rule::Rule;
 use crate::source::{self, Outline, Problem};
 use crate::stack;

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::limits::{ASSUMED_ATTRIBUTE_BYTES_MAX, ASSUMED_ATTRIBUTES_MAX};
 use types::path_prefixes::is_reserved;
 use types::{
     Action, CredentialKind, GroupName, Labels, Millis, NamespaceName, Posture, PostureReport, Principal, RiskLevel,
@@ -13,6 +12,7 @@ use types::{
 };
 
 use crate::entities::resource_party;
+use crate::limits::{ASSUMED_ATTRIBUTE_BYTES_MAX, ASSUMED_ATTRIBUTES_MAX};
 use crate::names;
 use crate::request::{Context, EndUser, HttpRequest, Request, Resource, VaultRequest};
 use crate::roles::{AGENT, ANY_AUTHENTICATED, JOIN_TOKEN};

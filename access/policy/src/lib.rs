@@ -21,6 +21,7 @@ mod decision;
 mod document;
 mod entities;
 pub mod hypothetical;
+pub mod limits;
 pub mod login_link;
 mod names;
 mod policy_set;

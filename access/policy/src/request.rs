@@ -79,7 +79,7 @@ pub struct Context {
     /// Whether the user's device is compliant, if its identity provider has reported that.
     pub device_compliant: Option<bool>,
     /// The posture of the principal's host. Policies do not see a report older than
-    /// [`types::limits::POSTURE_AGE_MAX`].
+    /// [`crate::limits::POSTURE_AGE_MAX`].
     pub posture: Option<PostureReport>,
     /// The encryption context of an encryption or decryption.
     pub encryption_context: BTreeMap<String, String>,

@@ -7,9 +7,9 @@ use std::sync::LazyLock;
 
 use cedar_policy::ffi::DetailedError;
 use types::Role;
-use types::limits::{POLICY_BYTES_MAX, POLICY_NESTING_MAX, POLICY_STATEMENT_BYTES_MAX};
 
 use crate::attributes::{Attribute, Attributes};
+use crate::limits::{POLICY_BYTES_MAX, POLICY_NESTING_MAX, POLICY_STATEMENT_BYTES_MAX};
 use crate::names::{self, Pattern};
 use crate::schema::schema;
 
@@ -50,7 +50,7 @@ pub(crate) struct Outline {
     pub(crate) span: Range<usize>,
     /// The number of tokens. A long token counts as several.
     pub(crate) tokens: usize,
-    /// The size of its `like` patterns, as [`types::limits::POLICY_PATTERN_BYTES_MAX`] counts it.
+    /// The size of its `like` patterns, as [`crate::limits::POLICY_PATTERN_BYTES_MAX`] counts it.
     pub(crate) pattern_bytes: usize,
     /// Includes every context attribute that the statement can read.
     pub(crate) reads: Attributes,

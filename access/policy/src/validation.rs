@@ -2,11 +2,11 @@
 
 use cedar_policy::ffi::DetailedError;
 use cedar_policy::{ActionConstraint, ValidationMode};
-use types::limits::{POLICY_DIAGNOSTICS_MAX, POLICY_VALIDATION_WORK_MAX};
 use types::path_prefixes::is_reserved;
 use types::{AcmeAccountId, Action, AliasName, NamespaceName, PathPrefixes, PolicyName, Role, SpiffeId, UserId};
 
 use crate::document::{self, Diagnostic, Document};
+use crate::limits::{POLICY_DIAGNOSTICS_MAX, POLICY_VALIDATION_WORK_MAX};
 use crate::policy_set::NAMESPACE_LIFECYCLE;
 use crate::rule::Rule;
 use crate::schema::{Kind, Model, Uid, canonical_action};

@@ -9,6 +9,7 @@ mod controllers;
 pub mod fuzzing;
 mod handlers;
 mod http;
+pub mod limits;
 pub mod mesh_agents;
 mod metrics;
 mod operations;

@@ -11,8 +11,9 @@ use kernel::node::unsealed::UnsealedNode;
 use parking_lot::Mutex;
 use proto::member::v1::{ListMeshAgentsRequest, MeshAgentStatus};
 use state::State;
-use types::limits::TRAFFIC_GRACE_PERIOD;
 use types::{AgentName, NamespaceName, NodeId, Scope};
+
+use crate::limits::TRAFFIC_GRACE_PERIOD;
 
 /// Timeout for asking another node about its agents.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);

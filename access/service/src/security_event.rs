@@ -3,7 +3,8 @@
 use serde_json::{Map, Value};
 use state::State;
 use types::IdentityProviderName;
-use types::limits::SECURITY_EVENT_BYTES_MAX;
+
+use crate::limits::SECURITY_EVENT_BYTES_MAX;
 
 /// Verifies that an identity provider signed `token` for this cluster, and returns its claims and the provider's URL.
 ///

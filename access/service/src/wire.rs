@@ -4,7 +4,9 @@ use kernel::common::etag::etag;
 use kernel::wire::time::{duration, parse_duration, timestamp};
 use proto::cluster::v1 as wire;
 use state::{NamespaceSettings, State, rows};
-use types::{Binding, Limit, NamespaceName, Principal, Profile, Refusal, Role, Scope, SpiffeId, UserId, limits};
+use types::{Binding, Limit, NamespaceName, Principal, Profile, Refusal, Role, Scope, SpiffeId, UserId};
+
+use crate::limits;
 
 /// Converts a namespace to wire form.
 #[must_use]

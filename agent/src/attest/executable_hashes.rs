@@ -9,7 +9,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 
 use parking_lot::Mutex;
-use types::limits::{EXECUTABLE_BYTES_MAX, EXECUTABLE_HASHES_MAX};
+
+use crate::limits::{EXECUTABLE_BYTES_MAX, EXECUTABLE_HASHES_MAX};
 
 /// The metadata that identifies one version of a file's content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -12,10 +12,10 @@ use serde::Deserialize;
 use tokio::sync::{Mutex, watch};
 use transport::https;
 use transport::https::GetRequest;
-use types::limits::PODS_BYTES_MAX;
 use zeroize::Zeroizing;
 
 use crate::config::KubeletConfig;
+use crate::limits::PODS_BYTES_MAX;
 
 /// Maximum age of the pod list for a listed container. Labels can change while a pod runs.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);

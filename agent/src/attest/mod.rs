@@ -25,7 +25,6 @@ use std::sync::Arc;
 use ca::Selector;
 use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use types::limits::EXECUTABLE_HASHING_MAX;
 
 use self::executable_hashes::HashCache;
 use self::kubelet::PodCache;
@@ -33,6 +32,7 @@ use self::peer::{FileId, Peer};
 use self::process_paths::{ProcessKey, ProcessPaths};
 use crate::common::uid_limiter::UidLimiter;
 use crate::config::KubeletConfig;
+use crate::limits::EXECUTABLE_HASHING_MAX;
 
 /// An attestation failure. Every variant closes the process's streams.
 #[derive(Debug, thiserror::Error)]

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use types::limits::PROCESS_PATHS_MAX;
 
 use crate::attest::peer::FileId;
+use crate::limits::PROCESS_PATHS_MAX;
 
 /// Identifies a process and its executable. The start time distinguishes processes that had the same pid.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use crypto::{Secret, SecretBytes, kdf, wrap};
 use parking_lot::Mutex;
 use transport::private_file;
-use types::limits::AGENT_CACHE_BYTES_MAX;
+
+use crate::limits::AGENT_CACHE_BYTES_MAX;
 
 const PURPOSE: &[u8] = b"chancery agent cache v1";
 

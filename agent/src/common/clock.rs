@@ -5,8 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use types::limits::CLOCK_SKEW_MAX;
 use types::{Millis, Time};
+
+use crate::limits::CLOCK_SKEW_MAX;
 
 /// The value of [`uptime`] when the host booted. It is not zero, so that an earlier time can be expressed.
 const BOOT: Duration = Duration::from_secs(365 * 24 * 3_600);

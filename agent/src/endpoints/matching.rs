@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ca::{Bundle, Identity, Pattern, Selector};
-use types::limits::IDENTITIES_PER_PROCESS_MAX;
 
+use crate::limits::IDENTITIES_PER_PROCESS_MAX;
 use crate::upstream::{Registration, Snapshot, Workload};
 
 /// An entry that matches a process, and the resulting identity.

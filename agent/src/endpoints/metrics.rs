@@ -15,9 +15,9 @@ use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use types::Time;
-use types::limits::{AGENT_METRICS_CONNECTIONS_MAX, CONNECTION_IDLE_TIMEOUT};
 
 use crate::common::clock;
+use crate::limits::{AGENT_METRICS_CONNECTIONS_MAX, CONNECTION_IDLE_TIMEOUT};
 use crate::manager::mesh::MeshHandle;
 use crate::manager::view::{SvidStatus, View};
 

@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use ca::{Pattern, Selector};
 use parking_lot::Mutex;
-use types::limits::{MISMATCH_LOG_WINDOW, MISMATCH_LOGS_MAX};
 
 use crate::attest::AttestResult;
+use crate::limits::{MISMATCH_LOG_WINDOW, MISMATCH_LOGS_MAX};
 use crate::upstream::{Registration, Snapshot};
 
 /// Rate-limits the log lines, because any local user can cause them.

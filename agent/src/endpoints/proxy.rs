@@ -6,12 +6,12 @@ use std::sync::{Arc, Weak};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
-use types::limits::{PROXY_ATTESTATION_RETRY, PROXY_ATTESTATION_TTL};
 use types::{MeshMode, NamespaceName, SpiffeId, Time, TrustDomain};
 
 use crate::attest::peer::Peer;
 use crate::endpoints::context::WorkloadContext;
 use crate::endpoints::matching::MatchedEntry;
+use crate::limits::{PROXY_ATTESTATION_RETRY, PROXY_ATTESTATION_TTL};
 use crate::upstream::Snapshot;
 
 /// A service whose traffic a proxy receives: the identity of an entry that has `mesh` set.

@@ -8,7 +8,6 @@ use proto::workload::spiffe_workload_api_server::{self, SpiffeWorkloadApiServer}
 use tonic::transport::Server;
 use tonic::transport::server::Router;
 use tower::layer::util::{Identity, Stack};
-use types::limits::{MESH_CHECK_BYTES_MAX, SDS_REQUEST_BYTES_MAX, WORKLOAD_REQUEST_BYTES_MAX, WORKLOAD_STREAMS_MAX};
 
 use crate::endpoints::context::WorkloadContext;
 use crate::endpoints::ext_authz::Enforcer;
@@ -17,6 +16,7 @@ use crate::endpoints::sds::SdsService;
 use crate::endpoints::socket::call_tracking::TrackCallsLayer;
 use crate::endpoints::workload_api::WorkloadApi;
 use crate::error::AgentError;
+use crate::limits::{MESH_CHECK_BYTES_MAX, SDS_REQUEST_BYTES_MAX, WORKLOAD_REQUEST_BYTES_MAX, WORKLOAD_STREAMS_MAX};
 use crate::manager::jwt_cache::JwtSvidCache;
 use crate::upstream::Upstream;
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::Status;
-use types::limits::CALL_TIMEOUT;
 
 use crate::attest::AttestError;
 use crate::attest::peer::Peer;
 use crate::endpoints::context::{WorkloadContext, require_snapshot};
 use crate::endpoints::response_builder::{BuildResult, ResponseBuilder};
 use crate::endpoints::status::retry_later;
+use crate::limits::CALL_TIMEOUT;
 use crate::manager::subscribers::Subscription;
 use crate::manager::view::{View, ViewReader};
 use crate::upstream::BundleProgress;

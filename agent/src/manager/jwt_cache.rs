@@ -8,10 +8,10 @@ use ca::{Bundle, Identity};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use types::limits::SVID_BACKDATE;
 use types::{Refusal, SpiffeId, Time};
 
 use crate::common::cache_file::{Cache, CacheFile};
+use crate::limits::SVID_BACKDATE;
 use crate::manager::cached_state::WRITE_BACKOFF_FACTOR;
 use crate::manager::jwt_store::JwtStore;
 use crate::upstream::{IssuedJwt, Snapshot, Upstream, UpstreamError, Workload};

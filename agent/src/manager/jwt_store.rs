@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use ca::TemplateValues;
 use crypto::SecretBytes;
-use types::limits::{JWT_CACHE_BYTES_MAX, JWT_CACHE_BYTES_PER_WORKLOAD_MAX};
 use types::{Millis, Time};
 
+use crate::limits::{JWT_CACHE_BYTES_MAX, JWT_CACHE_BYTES_PER_WORKLOAD_MAX};
 use crate::manager::cached_state;
 use crate::upstream::{IssuedJwt, Workload};
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use types::limits::PUSH_TIMEOUT;
 
+use crate::limits::PUSH_TIMEOUT;
 use crate::upstream::BundleProgress;
 
 /// The set of open workload streams.

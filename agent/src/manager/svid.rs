@@ -9,10 +9,10 @@ use crypto::SecretBytes;
 use crypto::sign::P256Signer;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
-use types::limits::SVID_BACKDATE;
 use types::{Millis, Time};
 use zeroize::Zeroizing;
 
+use crate::limits::SVID_BACKDATE;
 use crate::upstream::{IssuedCertificate, Snapshot, Trust, UpstreamError};
 
 /// A certificate chain and its matching key. A view contains only SVIDs that verify against its bundle.

@@ -12,10 +12,10 @@ use ca::Identity;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use types::limits::{ISSUANCES_MAX, SHARED_AGENT_SVID_BYTES_MAX};
 use types::{Millis, Time};
 
 use crate::common::clock;
+use crate::limits::{ISSUANCES_MAX, SHARED_AGENT_SVID_BYTES_MAX};
 use crate::manager::cached_state::CachedState;
 use crate::manager::profile::{Refresh, Response, apply_status};
 use crate::manager::svid::{SvidRequest, SvidValidator};

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use ca::Identity;
-use types::limits::SVID_TTL_MAX;
 use types::{Millis, Time};
 
+use crate::limits::SVID_TTL_MAX;
 use crate::manager::profile::CHECK_INTERVAL;
 use crate::manager::svid::{Svid, SvidValidator};
 use crate::manager::view::SvidStatus;
@@ -270,7 +270,7 @@ mod tests {
             spiffe_id,
             dns_names: Vec::new(),
             svid_ttl: Millis::from_hours(1),
-            jwt_svid_ttl: types::limits::JWT_SVID_TTL,
+            jwt_svid_ttl: crate::limits::JWT_SVID_TTL,
             expires: None,
         }
     }

@@ -8,9 +8,9 @@ use std::sync::{Arc, LazyLock};
 
 use tokio::sync::watch;
 use tokio::sync::watch::error::RecvError;
-use types::limits::SHARED_AGENT_SVID_BYTES_MAX;
 use types::{Reason, Refusal};
 
+use crate::limits::SHARED_AGENT_SVID_BYTES_MAX;
 use crate::manager::svid::Svid;
 use crate::upstream::{Snapshot, UpstreamError, Workload};
 

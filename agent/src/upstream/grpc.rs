@@ -14,9 +14,9 @@ use proto::ca::v1::{
     IssueJwtSvidRequest, IssueX509SvidRequest, WatchRequest,
 };
 use transport::tls::Identity;
-use types::limits::MESH_HEARTBEAT_TIMEOUT;
 use types::{Millis, Posture, Reason};
 
+use crate::limits::MESH_HEARTBEAT_TIMEOUT;
 use crate::upstream::enroll::Enrollment;
 use crate::upstream::mesh::{MeshUpdateBuilder, heartbeat_timeout, mesh_request};
 use crate::upstream::placement::{Placement, StreamKind, rebalance_delay};

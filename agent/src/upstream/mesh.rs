@@ -9,10 +9,10 @@ use access::traffic::Tally;
 use policy::HttpRequest;
 use proto::access::v1 as wire;
 use serde::{Deserialize, Serialize};
-use types::limits::{MESH_HEARTBEAT_TIMEOUT, MESH_UPDATE_BYTES_MAX};
 use types::{Millis, NamespaceName, Scope, SpiffeId, Time, TrustDomain, UserId};
 
 use crate::common::clock;
+use crate::limits::{MESH_HEARTBEAT_TIMEOUT, MESH_UPDATE_BYTES_MAX};
 use crate::upstream::UpstreamError;
 use crate::upstream::wire::{invalid_response, to_millis};
 

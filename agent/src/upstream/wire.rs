@@ -16,10 +16,10 @@ use ca::{
 };
 use prost_types::Timestamp;
 use proto::ca::v1::{self as wire, IssueJwtSvidResponse, IssueX509SvidResponse, WatchResponse};
-use types::limits::{BUNDLE_REFRESH_HINT, SVID_TTL_DEFAULT};
 use types::{Labels, MeshMode, Millis, NamespaceName, Refusal, Time, TrustDomain};
 
 use crate::common::clock::ClusterClock;
+use crate::limits::{BUNDLE_REFRESH_HINT, SVID_TTL_DEFAULT};
 use crate::upstream::{IssuedCertificate, IssuedJwt, Registration, Snapshot, Trust, TrustPolicy, UpstreamError};
 
 /// Assembles snapshots from the messages of a watch stream.

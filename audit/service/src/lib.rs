@@ -5,6 +5,7 @@
 
 pub mod controllers;
 mod handlers;
+pub mod limits;
 mod metrics;
 mod operations;
 pub mod wire;

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use audit::{Chunk, Frontier, LogName};
 use serde::{Deserialize, Serialize};
-use types::limits::{AUDIT_BLOCK_RECORDS, AUDIT_LEAF_BYTES_MAX};
 
 use crate::disk::Disk;
 use crate::error::ReadError;
+use crate::limits::{AUDIT_BLOCK_RECORDS, AUDIT_LEAF_BYTES_MAX};
 
 /// The fastest zstd level. Every node compresses every record, and higher levels gain little on blocks this small.
 pub(super) const COMPRESSION_LEVEL: i32 = 1;

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use audit::{Chunk, Frontier, LogName};
 use parking_lot::RwLock;
-use types::limits::AUDIT_BLOCK_RECORDS;
 
 use crate::compressed::{CompressedSegment, SegmentReader};
 use crate::error::ReadError;
+use crate::limits::AUDIT_BLOCK_RECORDS;
 use crate::raw::RawSegment;
 
 /// The segments of one log.

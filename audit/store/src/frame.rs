@@ -2,7 +2,8 @@
 
 use audit::{Frontier, Hash, LogName, leaf_hash};
 use serde::{Deserialize, Serialize};
-use types::limits::AUDIT_LEAF_BYTES_MAX;
+
+use crate::limits::AUDIT_LEAF_BYTES_MAX;
 
 const MAGIC: &[u8; 8] = b"CHYAUD01";
 /// Marks the start of a frame. Leaves are ASCII, so they never contain these bytes.

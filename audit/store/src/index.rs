@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use audit::LogName;
 use parking_lot::Mutex;
-use types::limits::AUDIT_INDEX_CACHE_BYTES;
 
 use crate::compressed::CompressedSegment;
+use crate::limits::AUDIT_INDEX_CACHE_BYTES;
 use crate::summary::Summary;
 
 /// The audit search index of one node. It holds one [`Summary`] per compressed segment.

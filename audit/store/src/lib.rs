@@ -15,6 +15,7 @@ mod frame;
 pub mod fuzzing;
 mod group_commit;
 mod index;
+pub mod limits;
 mod log;
 mod maintenance;
 mod marker;
@@ -53,8 +54,9 @@ use reserve::Reserve;
 pub use search::Page;
 pub use syncer::Observer;
 use tokio::sync::watch;
-use types::limits::{MESSAGE_BYTES_MAX, PAGE_SIZE_MAX};
 use writer::WriterOptions;
+
+use crate::limits::{MESSAGE_BYTES_MAX, PAGE_SIZE_MAX};
 
 /// Number of uncompressed segments of a log, including the open one, above which [`AuditStore::insert`] compresses.
 const RAW_SEGMENTS_MAX: usize = 2;

@@ -8,12 +8,12 @@ use audit::{Chunk, Event, Frontier, Head, LogName, Record};
 use daemon::wake_batch;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use types::limits::AUDIT_QUEUE_MAX;
 
 use crate::Durability;
 use crate::error::{AuditUnavailable, OpenError, ReadError};
 use crate::files::LogFiles;
 use crate::group_commit::{GroupCommit, GroupSize};
+use crate::limits::AUDIT_QUEUE_MAX;
 use crate::marker::Marker;
 use crate::recover::recover;
 use crate::reserve::Reserve;

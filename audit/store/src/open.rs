@@ -8,11 +8,11 @@ use std::time::Duration;
 use audit::{Head, LogName};
 use parking_lot::{Mutex, RwLock};
 use types::NodeId;
-use types::limits::{AUDIT_RESERVE_BYTES, AUDIT_SEGMENT_BYTES_MAX};
 
 use crate::disk::RealDisk;
 use crate::group_commit::GROUP_WAIT_MAX;
 use crate::index::Index;
+use crate::limits::{AUDIT_RESERVE_BYTES, AUDIT_SEGMENT_BYTES_MAX};
 use crate::log::Log;
 use crate::reserve::Reserve;
 use crate::syncer::Observer;

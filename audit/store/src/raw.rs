@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use audit::{Chunk, LogName};
 use parking_lot::RwLock;
-use types::limits::AUDIT_BLOCK_RECORDS;
 
 use crate::error::ReadError;
 use crate::frame;
 use crate::frame::Tail;
+use crate::limits::AUDIT_BLOCK_RECORDS;
 
 /// An uncompressed segment. The file stays open, so its records remain readable if it is deleted.
 pub(super) struct RawSegment {

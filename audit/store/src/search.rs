@@ -7,13 +7,13 @@ use audit::{LogName, Record};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
-use types::limits::{AUDIT_BLOCK_RECORDS, AUDIT_SEARCH_RECORDS_MAX, PAGE_SIZE_MAX};
 
 use crate::PAGE_LEAF_BYTES;
 use crate::compressed::CompressedSegment;
 use crate::error::ReadError;
 use crate::files::{LogReader, Segment, blocks};
 use crate::index::Index;
+use crate::limits::{AUDIT_BLOCK_RECORDS, AUDIT_SEARCH_RECORDS_MAX, PAGE_SIZE_MAX};
 use crate::log::{Log, decode};
 use crate::query::{LeafFields, Query};
 use crate::summary::Summary;

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use audit::{Event, Frontier, LogName};
 use daemon::wake_batch;
 use tokio::sync::{mpsc, oneshot};
-use types::limits::{AUDIT_BATCH_BYTES, AUDIT_BATCH_MAX, AUDIT_LEAF_BYTES_MAX};
 
 use crate::Durability;
 use crate::disk::Disk;
@@ -21,6 +20,7 @@ use crate::error::AuditUnavailable;
 use crate::files::{LogFiles, Segment, remove_if_present};
 use crate::frame::Tail;
 use crate::group_commit::GroupCommit;
+use crate::limits::{AUDIT_BATCH_BYTES, AUDIT_BATCH_MAX, AUDIT_LEAF_BYTES_MAX};
 use crate::raw::{Layout, RawSegment};
 use crate::recover::{ActiveSegment, RecoveredLog, create_segment};
 use crate::reserve::Reserve;

@@ -10,7 +10,6 @@ use crypto::sign::P256Signer;
 use rcgen::{CertificateParams, DistinguishedName};
 use rustls::pki_types::alg_id;
 use types::Refusal;
-use types::limits::CSR_BYTES_MAX;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
@@ -18,6 +17,7 @@ use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 use crate::CaError;
 use crate::der::{encode_signed, encode_tlv};
 use crate::keys::RcgenKey;
+use crate::limits::CSR_BYTES_MAX;
 use crate::parsed::{KeyKind, is_canonical_signed, key_kind, parse_x509, pss_hash};
 
 /// Accepted RSA modulus sizes in bits.
@@ -232,7 +232,7 @@ mod tests {
     fn p90_common_key_types_and_hashes_are_certified() {
         use crate::testkit::{NOW, TestCa, serial, sole_identity};
         let test_ca = TestCa::new("example.org");
-        let identity = &sole_identity(&test_ca.entry(&["db.pay.example"], types::limits::SVID_TTL_DEFAULT));
+        let identity = &sole_identity(&test_ca.entry(&["db.pay.example"], crate::limits::SVID_TTL_DEFAULT));
         let rsa = ["rsa2048", "rsa4096-sha512", "rsa2048-pss", "rsa2048-pss-max-salt", "pss-key", "pss-key-sha256"];
         for name in rsa.into_iter().chain(["p256-sha512", "p384", "p521", "ed25519"]) {
             let mut der = fixture(name);

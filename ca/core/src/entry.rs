@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use types::limits::{
-    DNS_NAMES_MAX, FEDERATES_WITH_MAX, HINT_BYTES_MAX, JWT_SVID_TTL, JWT_SVID_TTL_MAX, SELECTORS_BYTES_MAX,
-    SELECTORS_MAX, SVID_TTL_DEFAULT, SVID_TTL_MAX, SVID_TTL_MIN,
-};
 use types::path_prefixes::is_under;
 use types::{
     AgentName, Cause, Labels, MeshMode, Millis, NamespaceName, Reason, Refusal, Revision, SpiffeId, Time, TrustDomain,
 };
 
+use crate::limits::{
+    DNS_NAMES_MAX, FEDERATES_WITH_MAX, HINT_BYTES_MAX, JWT_SVID_TTL, JWT_SVID_TTL_MAX, SELECTORS_BYTES_MAX,
+    SELECTORS_MAX, SVID_TTL_DEFAULT, SVID_TTL_MAX, SVID_TTL_MIN,
+};
 use crate::{DnsName, Pattern, Template, TemplateValues};
 
 /// The names that a namespace may be issued: SPIFFE IDs of one trust domain that are strictly under `/ns/{namespace}/`

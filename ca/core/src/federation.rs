@@ -2,10 +2,10 @@
 //! Fetching is done outside this crate.
 
 use serde::{Deserialize, Serialize};
-use types::limits::{ENDPOINT_URL_BYTES_MAX, FEDERATED_BUNDLE_BYTES_MAX};
 use types::{Reason, Refusal, SpiffeId, TrustDomain};
 
 use crate::Bundle;
+use crate::limits::{ENDPOINT_URL_BYTES_MAX, FEDERATED_BUNDLE_BYTES_MAX};
 
 /// The bundle endpoint of a trust domain. All parameters are explicit, and none is inferred from another (§5.1).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -30,6 +30,7 @@ pub mod federation;
 pub mod issue;
 pub mod jwt;
 pub mod keys;
+pub mod limits;
 pub mod lint;
 mod parsed;
 pub mod pki;

@@ -4,9 +4,9 @@
 //! This module only defines and parses selectors. The agent performs the attestation.
 
 use serde::{Deserialize, Serialize};
-use types::limits::SELECTOR_BYTES_MAX;
 use types::{GroupName, Refusal};
 
+use crate::limits::SELECTOR_BYTES_MAX;
 use crate::template::{is_valid_value, is_variable_name};
 
 /// One attested property of a process. Each selector has exactly one canonical text form.

@@ -9,11 +9,11 @@ use rcgen::{
     KeyUsagePurpose, SanType,
 };
 use time::OffsetDateTime;
-use types::limits::{SVID_BACKDATE, SVID_TTL_DEFAULT};
 use types::{Millis, NamespaceName, NodeId, Revision, SpiffeId, Time, TrustDomain};
 
 use crate::der::encode_tlv;
 use crate::keys::RcgenKey;
+use crate::limits::{SVID_BACKDATE, SVID_TTL_DEFAULT};
 use crate::parsed::ParsedCertificate;
 use crate::{
     Authority, Bundle, DnsName, Entry, EntrySpec, Identity, IssuedCertificate, Issuer, NamespaceGrant, Parent,

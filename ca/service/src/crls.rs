@@ -18,9 +18,9 @@ use kernel::node::unsealed::UnsealedNode;
 use parking_lot::Mutex;
 use state::State;
 use state::rows::{Certificate, CertificateIssuer, CertificateIssuerVersion};
-use types::limits::{CRL_EXPIRED_RETENTION, CRL_OUTDATED_BYTES_MAX, CRL_PERIOD, SVID_BACKDATE};
 use types::{CertificateIssuerName, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
+use crate::limits::{CRL_EXPIRED_RETENTION, CRL_OUTDATED_BYTES_MAX, CRL_PERIOD, SVID_BACKDATE};
 use crate::signing_queue::SigningQueue;
 
 /// A stalled connection keeps only the chunks in its send buffer in memory.

@@ -12,6 +12,7 @@ pub mod crls;
 mod handlers;
 pub mod http;
 mod issuing;
+pub mod limits;
 pub mod metrics;
 pub mod node_svid;
 pub mod ocsp;

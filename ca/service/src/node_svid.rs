@@ -9,8 +9,9 @@ use kernel::node::authority::{signing_nodes, with_issuer};
 use kernel::node::serving::SubjectAltNames;
 use kernel::node::unsealed::UnsealedNode;
 use proto::member::v1::{SignNodeSvidRequest, SignNodeSvidResponse};
-use types::limits::SVID_TTL_DEFAULT;
 use types::{NodeId, Reason, Refusal};
+
+use crate::limits::SVID_TTL_DEFAULT;
 
 /// How long to wait for one voter before asking the next.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(1);

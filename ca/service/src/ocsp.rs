@@ -16,10 +16,10 @@ use kernel::node::authority::issue_error_to_refusal;
 use kernel::node::unsealed::UnsealedNode;
 use parking_lot::Mutex;
 use state::rows::CertificateIssuerVersion;
-use types::limits::{OCSP_CACHE_BYTES_MAX, OCSP_REQUEST_BYTES_MAX, SVID_BACKDATE};
 use types::{CertificateIssuerName, Millis, NamespaceName, Reason, Refusal, Time};
 
 use crate::crls;
+use crate::limits::{OCSP_CACHE_BYTES_MAX, OCSP_REQUEST_BYTES_MAX, SVID_BACKDATE};
 use crate::metrics::pki::PkiMetrics;
 use crate::signing_queue::SigningQueue;
 

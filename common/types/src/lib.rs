@@ -1,9 +1,9 @@
-//! Types shared by several crates: IDs, names, time, SPIFFE IDs, principals, actions, roles, refusals and all limits.
+//! Types shared by several crates: IDs, names, time, SPIFFE IDs, principals, actions, roles, refusals and limits.
 //!
 //! Values are validated on construction ("parse, don't validate"), so they can be assumed to be well formed. This crate
 //! performs no I/O, reads no clock and uses no randomness.
 //!
-//! [`limits`] has the fixed limits, [`rate_limit`] the names and defaults of the configurable ones, and [`refusal`] the
+//! [`limits`] has the shared limits, [`rate_limit`] the names and defaults of the configurable ones, and [`refusal`] the
 //! error reasons. [`time`] is the only parser of durations.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

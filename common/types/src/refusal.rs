@@ -26,7 +26,7 @@ named_enum! {
         Conflict = "CONFLICT",
         /// The caller's condition (etag or `expect`) is not met.
         PreconditionFailed = "PRECONDITION_FAILED",
-        /// A limit from `limits.rs` would be exceeded.
+        /// A limit from a `limits` module would be exceeded.
         LimitExceeded = "LIMIT_EXCEEDED",
         /// The request ID was already used for a different request.
         RequestIdReused = "REQUEST_ID_REUSED",

@@ -8,10 +8,10 @@ use kms::kmip::ttlv::{HEADER_BYTES, Item, structure_length};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use types::limits::{CONNECTION_IDLE_TIMEOUT, HANDSHAKE_TIMEOUT, KMIP_MESSAGE_BYTES_MAX, KMIP_TRANSFER_TIMEOUT};
 use zeroize::Zeroizing;
 
 use crate::error::{Code, Error};
+use crate::limits::{CONNECTION_IDLE_TIMEOUT, HANDSHAKE_TIMEOUT, KMIP_MESSAGE_BYTES_MAX, KMIP_TRANSFER_TIMEOUT};
 use crate::message;
 
 /// Covers a request and its decoded form, in which a field of 8 bytes takes 40, and the allocator may keep twice that.

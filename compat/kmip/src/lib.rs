@@ -9,6 +9,7 @@
 
 mod connection;
 mod error;
+pub mod limits;
 mod message;
 mod operations;
 

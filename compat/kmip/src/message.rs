@@ -5,10 +5,10 @@ use gateway::kmip::KmipConnection;
 use kms::kmip::Tag;
 use kms::kmip::ttlv::Item;
 use tokio::time::{Instant, timeout_at};
-use types::limits::{KMIP_BATCH_ITEMS_MAX, KMIP_RESPONSE_BYTES_MAX, REQUEST_TIMEOUT};
 use types::{Reason, Refusal};
 
 use crate::error::{Code, Error};
+use crate::limits::{KMIP_BATCH_ITEMS_MAX, KMIP_RESPONSE_BYTES_MAX, REQUEST_TIMEOUT};
 use crate::operations::{self, Call, NEWEST_MINOR_VERSION, Operation};
 
 /// The values of `Batch Error Continuation Option`.

@@ -8,10 +8,10 @@ use std::ops::RangeInclusive;
 use crypto::asymmetric::{KeyType, MlDsaParameters, SignatureScheme};
 use crypto::hash::HashFunction;
 use serde::{Deserialize, Serialize};
-use types::limits::{HMAC_KEY_BYTES_MAX, HMAC_KEY_BYTES_MIN, KMIP_SECRET_BYTES_MAX};
 use types::{Reason, Refusal, named_enum};
 
 use crate::Suite;
+use crate::limits::{HMAC_KEY_BYTES_MAX, HMAC_KEY_BYTES_MIN, KMIP_SECRET_BYTES_MAX};
 use crate::vault::VaultCipher;
 
 macro_rules! algorithms {

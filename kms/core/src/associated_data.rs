@@ -2,9 +2,9 @@
 //! encoding is called B, and its digest D, in `docs/spec/ciphertext.md`.
 
 use crypto::hash::Sha512;
-use types::limits::{AAD_BYTES_MAX, CONTEXT_BYTES_MAX};
 use types::{NamespaceName, Refusal};
 
+use crate::limits::{AAD_BYTES_MAX, CONTEXT_BYTES_MAX};
 use crate::{EncryptionContext, refusals};
 
 /// A namespace, encryption context and additional authenticated data (AAD), validated against the size limits.

@@ -5,9 +5,9 @@
 use crypto::asymmetric::{KeyType, MlDsaParameters};
 use crypto::hash::HashFunction;
 use serde_json::Value;
-use types::limits::AWS_KEY_POLICY_BYTES_MAX;
 use types::{KeyId, Reason, Refusal};
 
+use crate::limits::AWS_KEY_POLICY_BYTES_MAX;
 use crate::vault::Derivation;
 use crate::{Key, Primitive, refusals};
 

@@ -3,8 +3,9 @@
 //! [`KeyVersion`](crate::KeyVersion).
 
 use serde::{Deserialize, Serialize};
-use types::limits::{WAITING_PERIOD_DEFAULT, WAITING_PERIOD_MAX};
 use types::{Cause, Millis, Reason, Refusal, Time};
+
+use crate::limits::{WAITING_PERIOD_DEFAULT, WAITING_PERIOD_MAX};
 
 /// A pending destruction that can still be canceled.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]

@@ -3,11 +3,9 @@
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
-use types::{
-    Refusal,
-    limits::{CONTEXT_PAIRS_MAX, VAULT_MESSAGE_BYTES_MAX},
-};
+use types::Refusal;
 
+use crate::limits::{CONTEXT_PAIRS_MAX, VAULT_MESSAGE_BYTES_MAX};
 use crate::refusals;
 
 /// Validated key-value pairs with unique keys, sorted bytewise by key. No Unicode normalization is applied.

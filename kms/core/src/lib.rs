@@ -32,6 +32,7 @@ pub mod header;
 pub mod import_export;
 pub mod key;
 pub mod kmip;
+pub mod limits;
 pub mod mac;
 pub mod masking;
 pub mod material;

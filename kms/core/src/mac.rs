@@ -34,10 +34,9 @@ pub fn verify_mac(material: &KeyMaterial, hash: Option<AnyHash>, message: &[u8],
 
 #[cfg(test)]
 mod tests {
-    use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
-
     use super::*;
     use crate::Algorithm;
+    use crate::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
     fn material(algorithm: Algorithm) -> KeyMaterial {
         let secret = vec![0x0b; algorithm.secret_bytes().expect("symmetric algorithm")];

@@ -1,9 +1,9 @@
 //! Shared refusal constructors, kept together so that it is easy to check that no message leaks information.
 
-use types::limits::{UNARY_PLAINTEXT_BYTES_MAX, VAULT_MESSAGE_BYTES_MAX};
 use types::{Reason, Refusal};
 
 use crate::Algorithm;
+use crate::limits::{UNARY_PLAINTEXT_BYTES_MAX, VAULT_MESSAGE_BYTES_MAX};
 
 /// Returns the single error used for any invalid ciphertext, context or AAD, so that an attacker cannot tell which
 /// check failed.

@@ -1,7 +1,9 @@
 //! Rotation schedules. Whether a rotation is due is computed from the key's state, so checking has no side effects.
 
 use serde::{Deserialize, Serialize};
-use types::{KeyId, Millis, Refusal, Time, limits::ROTATION_PERIOD_MAX, named_enum};
+use types::{KeyId, Millis, Refusal, Time, named_enum};
+
+use crate::limits::ROTATION_PERIOD_MAX;
 
 /// A key's rotation schedule. After an outage only one rotation is due, however many periods were missed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

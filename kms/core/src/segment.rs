@@ -1,7 +1,9 @@
 //! Segment nonces, which contain a counter and a last-segment flag (STREAM, Hoang et al. 2015).
 
 use crypto::aead;
-use types::{Reason, Refusal, limits::SEGMENT_BYTES};
+use types::{Reason, Refusal};
+
+use crate::limits::SEGMENT_BYTES;
 
 /// Length of a full encrypted segment, including its tag.
 pub(crate) const ENCRYPTED_SEGMENT_BYTES: usize = SEGMENT_BYTES + aead::TAG_BYTES;

@@ -3,9 +3,9 @@
 use crypto::SecretBytes;
 use crypto::any_hash::AnyHash;
 use crypto::asymmetric::{self, PssSalt, SignatureInput, SignatureScheme};
-use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 use types::{Reason, Refusal};
 
+use crate::limits::UNARY_PLAINTEXT_BYTES_MAX;
 use crate::{Algorithm, KeyMaterial, Primitive, Purpose, refusals};
 
 /// The data to sign: a message of at most 64 KiB, or the digest of a message of any length.

@@ -5,8 +5,9 @@
 //! write the plaintext to a temporary location.
 
 use crypto::{SecretBytes, aead};
-use types::{Refusal, limits::SEGMENT_BYTES};
+use types::Refusal;
 
+use crate::limits::SEGMENT_BYTES;
 use crate::{
     Binding, Header, KeyMaterial, derive,
     header::{CiphertextKind, SALT_BYTES},

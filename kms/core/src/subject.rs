@@ -3,9 +3,9 @@
 
 use crypto::{Secret, entropy, kdf, mac, wrap};
 use serde::{Deserialize, Serialize};
-use types::limits::SUBJECT_ID_BYTES_MAX;
 use types::{KeyId, NamespaceName, Refusal, SubjectHash};
 
+use crate::limits::SUBJECT_ID_BYTES_MAX;
 use crate::wrapping::{length_prefixed, split_key_set, wrap_secret};
 use crate::{Algorithm, KeyMaterial, KeyUnwrapError};
 

@@ -1,8 +1,9 @@
 //! Encryption and decryption of single messages.
 
 use crypto::{SecretBytes, aead};
-use types::{Refusal, limits::UNARY_PLAINTEXT_BYTES_MAX};
+use types::Refusal;
 
+use crate::limits::UNARY_PLAINTEXT_BYTES_MAX;
 use crate::{
     Binding, Ciphertext, KeyMaterial, derive,
     header::{CiphertextKind, HEADER_BYTES, Header, SALT_BYTES},

@@ -15,8 +15,9 @@ use kernel::node::unsealed::UnsealedNode;
 use kms::{ActivityKind, VersionActivity};
 use parking_lot::Mutex;
 use state::{Command, State, UsageCommand};
-use types::limits::{NODE_REPORT_INTERVAL, PAGE_SIZE_MAX, USAGE_REPORT_INTERVAL, USAGE_REPORT_VERSIONS_MAX};
 use types::{Action, KeyId, Reason, Refusal, Time};
+
+use crate::limits::{NODE_REPORT_INTERVAL, PAGE_SIZE_MAX, USAGE_REPORT_INTERVAL, USAGE_REPORT_VERSIONS_MAX};
 
 /// While a caller waits, how often to check whether the audit log head has been committed to Raft.
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -9,6 +9,7 @@ mod controllers;
 mod handlers;
 pub mod key_activity;
 mod key_generation;
+pub mod limits;
 mod metrics;
 mod operations;
 mod quota;

@@ -14,7 +14,9 @@ use kms::{
 use proto::kms::v1 as wire;
 use state::rows::NamespaceLifecycle;
 use state::{State, rows};
-use types::{AliasName, KeyId, KeyName, Labels, Millis, NamespaceName, Refusal, limits};
+use types::{AliasName, KeyId, KeyName, Labels, Millis, NamespaceName, Refusal};
+
+use crate::limits;
 
 /// Formats the resource name `namespaces/{ns}/keys/{key}`.
 #[must_use]

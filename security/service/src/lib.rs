@@ -14,6 +14,7 @@ mod assessment;
 mod controllers;
 pub mod detection;
 mod handlers;
+pub mod limits;
 mod metrics;
 mod operations;
 

@@ -9,9 +9,9 @@ use kernel::node::{App, Node};
 use prometheus_client::registry::Registry;
 use proto::member::v1::member_service_server::MemberServiceServer;
 use types::Refusal;
-use types::limits::MESSAGE_BYTES_MAX;
 
 use crate::features::FEATURES;
+use crate::limits::MESSAGE_BYTES_MAX;
 use crate::peer_api::PeerService;
 
 /// The application with all of [`FEATURES`].

@@ -12,6 +12,7 @@ mod frontend;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gauges;
+pub mod limits;
 mod peer_api;
 mod run;
 mod shutdown;

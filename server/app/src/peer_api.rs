@@ -32,7 +32,9 @@ use raft::PeerInfo;
 use security_service::detection::checkpoint;
 use state::{ClusterCommand, Command, IdempotencyKey, OperatorCommand};
 use tonic::{Request, Response, Status};
-use types::{Action, ClusterId, Millis, NodeId, Principal, Reason, Refusal, RootId, limits};
+use types::{Action, ClusterId, Millis, NodeId, Principal, Reason, Refusal, RootId};
+
+use crate::limits;
 
 /// A node must fetch the root key within this time after admission, or join again.
 const ROOT_KEY_RELEASE_WINDOW: Millis = Millis::from_hours(1);

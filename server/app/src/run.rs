@@ -22,11 +22,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use transport::tls::Identity;
 use types::Refusal;
-use types::limits::{NODE_LOCKED_BYTES_MIN, NODE_OPEN_FILES_MIN};
 
 use crate::app::Chancery;
 use crate::features::FEATURES;
 use crate::frontend::{ApiListeners, health, web};
+use crate::limits::{NODE_LOCKED_BYTES_MIN, NODE_OPEN_FILES_MIN};
 use crate::{frontend, shutdown};
 
 const ADMIN_SOCKET: &str = "admin.sock";

@@ -8,7 +8,8 @@ use kernel::node::Node;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use types::Reason;
-use types::limits::CALL_TIMEOUT;
+
+use crate::limits::CALL_TIMEOUT;
 
 /// Timeout for transferring leadership during shutdown.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);

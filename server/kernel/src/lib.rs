@@ -15,6 +15,7 @@ pub mod controllers;
 mod feature;
 pub mod http;
 pub mod keystore;
+pub mod limits;
 pub mod node;
 pub mod pipeline;
 pub mod wire;

@@ -52,6 +52,7 @@
 
 mod areas;
 mod engine;
+pub mod limits;
 mod model;
 mod queries;
 mod store;

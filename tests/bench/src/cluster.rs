@@ -7,10 +7,11 @@ use crypto::sign::P256Signer;
 use launcher::{Node, NodeConfig, WAIT_TIMEOUT, now};
 use proto::ca::v1::{IssueX509SvidRequest, RedeemTokenRequest};
 use proto::cluster::v1 as wire;
+use state::limits;
 use tokio_rustls::rustls::client::ResolvesClientCert;
 use tonic::transport::Channel;
 use transport::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
-use types::{SpkiHash, limits};
+use types::SpkiHash;
 
 use crate::BoxError;
 use crate::usage::Usage;

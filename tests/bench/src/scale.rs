@@ -17,6 +17,7 @@ use launcher::now;
 use parking_lot::Mutex;
 use raft::{Config, FileKind, Machine, Member, Members, PeerPortConfig, RaftHandle, RecordAuthError, RecordCipher};
 use serde::{Deserialize, Serialize};
+use state::limits::SNAPSHOT_LOG_BYTES_MIN;
 use state::{
     ClusterCommand, Command, Entry, KeyCommand, NamespaceCommand, NamespaceSettings, NewCluster, NodeInfo, Proposal,
     State,
@@ -25,7 +26,6 @@ use tokio::net::TcpListener;
 use transport::tls::{
     CertificateSlot, Identity, PinSet, PinnedClientVerifier, PinnedServerVerifier, client_config, server_config,
 };
-use types::limits::SNAPSHOT_LOG_BYTES_MIN;
 use types::{
     ClusterId, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal, SpkiHash, Time, TrustDomain,
 };
@@ -288,7 +288,7 @@ impl BenchMachine {
     fn with_keys(keys: usize) -> Result<Self, BoxError> {
         let mut machine = Self::default();
         machine.apply_command(Principal::LocalAdmin, init_command()?)?;
-        let memory_mib = types::limits::CLUSTER_LIMIT_MAX;
+        let memory_mib = state::limits::CLUSTER_LIMIT_MAX;
         let limits = state::ClusterLimits { memory_mib, ..state::ClusterLimits::default() };
         machine.apply_command(operator()?, Command::Cluster(ClusterCommand::SetLimits(limits)))?;
         let keys_max = Some(u32::try_from(keys)?);
@@ -448,7 +448,7 @@ fn init_command() -> Result<Command, BoxError> {
         },
         operator: OperatorName::parse("root").map_err(|_| "invalid operator name")?,
         operator_spki: SpkiHash([5; 32]),
-        operator_expires: now().after(types::limits::ENROLLMENT_TTL_MAX),
+        operator_expires: now().after(state::limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: wrapped,
         namespace_id: KeyId([7; 16]),
         version: state::VERSION_NEWEST,

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ca::Parent;
 use kms::RotationCause;
+use state::limits::{EXPIRED_ENTRY_RETENTION, IDEMPOTENCY_RETENTION};
 use state::{
     AgentCommand, AliasCommand, AttestorCommand, AuthorityCommand, ClusterCommand, Command, Entry, EntryCommand,
     JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NewCluster, NodeCommand, NodeInfo, OperatorCommand,
     Outcome, PolicyCommand, PostureCommand, Reply, RoleCommand, RootKeyCommand, State, UsageCommand,
 };
-use types::limits::{EXPIRED_ENTRY_RETENTION, IDEMPOTENCY_RETENTION};
 use types::{
     AgentName, Binding, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, Role, Scope,
     SpkiHash, Time, TokenId,

@@ -3,11 +3,11 @@
 
 use ca::Serial;
 use ca::pki::{CertificateName, Chain, IpRange, IssuerKeyType, Profile, RevocationReason, Subject};
+use state::limits::{CERTIFICATE_RETENTION, CRL_LIFETIME_DEFAULT};
 use state::rows::{CertificateIssuerKey, CertificateIssuerSettings, CertificateIssuerState};
 use state::{
     CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, Command, SignedCertificate, State,
 };
-use types::limits::{CERTIFICATE_RETENTION, CRL_LIFETIME_DEFAULT};
 use types::{CertificateIssuerName, CertificateProfileName, Millis, NamespaceName, SpkiHash, Time};
 
 use crate::rng::Rng;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use kms::limits::ROTATE_AFTER_USES_MIN;
 use kms::{LimitsChange, RotationCause, Usage, UsageChange, UsageLimits, UsagePolicy};
 use state::{Command, KeyCommand, Outcome, Reply, State, UsageCommand};
-use types::limits::ROTATE_AFTER_USES_MIN;
 use types::{KeyId, NodeId};
 
 use crate::rng::Rng;

@@ -15,9 +15,17 @@ pub type Layers = &'static [&'static [&'static str]];
 pub const LAYERS: &[(&str, Layers)] = &[
     (
         "server/kernel",
-        &[&["common"], &["keystore", "wire"], &["node"], &["pipeline"], &["http", "controllers"], &["feature"]],
+        &[
+            &["limits"],
+            &["common"],
+            &["keystore", "wire"],
+            &["node"],
+            &["pipeline"],
+            &["http", "controllers"],
+            &["feature"],
+        ],
     ),
-    ("server/state", &[&["model"], &["store"], &["queries"], &["areas"], &["engine"]]),
+    ("server/state", &[&["limits"], &["model"], &["store"], &["queries"], &["areas"], &["engine"]]),
     (
         "cli/common",
         &[
@@ -65,7 +73,19 @@ pub const LAYERS: &[(&str, Layers)] = &[
             &["dispatch"],
         ],
     ),
-    ("agent", &[&["common", "error"], &["config"], &["attest"], &["upstream"], &["manager"], &["endpoints"], &["run"]]),
+    (
+        "agent",
+        &[
+            &["limits"],
+            &["common", "error"],
+            &["config"],
+            &["attest"],
+            &["upstream"],
+            &["manager"],
+            &["endpoints"],
+            &["run"],
+        ],
+    ),
     (
         "raft",
         &[

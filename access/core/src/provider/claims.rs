@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use ca::attest::{claim_values, find_claim};
 use serde_json::{Map, Value};
-use types::limits::USER_GROUPS_BYTES_MAX;
 
 use super::Claims;
+use crate::limits::USER_GROUPS_BYTES_MAX;
 
 /// Returns the values of all claims, by path and by literal name. A literal name takes precedence.
 pub(super) fn values(token: &Map<String, Value>) -> Claims {

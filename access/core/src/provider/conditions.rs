@@ -4,11 +4,11 @@ use ca::attest::is_email_verified;
 use ca::jwt::{HeaderRules, UnverifiedToken, parse_numeric_date};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use types::limits::{LOGIN_ROLE_CONDITIONS_BYTES_MAX, LOGIN_ROLE_LIST_ITEMS_MAX};
 use types::wildcard::matches_pattern;
 use types::{IdentityProviderName, Millis, Refusal, Time};
 
 use super::{Claims, JwtRejection, OR, ProviderConfig, VerifiedUser, claims, claims_in, invalid, parse_keys, single};
+use crate::limits::{LOGIN_ROLE_CONDITIONS_BYTES_MAX, LOGIN_ROLE_LIST_ITEMS_MAX};
 
 /// The `iss` claim of the service account tokens that Kubernetes stores in Secrets. They have no `aud` and no `exp`.
 const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";

@@ -14,13 +14,14 @@ use ca::jwt::{HeaderRules, UnverifiedToken, decode, parse_numeric_date};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use types::id::AUDIENCE_PREFIX;
-use types::limits::{
-    ID_TOKEN_AGE_MAX, JWT_LEEWAY, LOGIN_TTL_DEFAULT, LOGIN_TTL_MAX, LOGIN_TTL_MIN, PROVIDER_CA_BYTES_MAX,
-    PROVIDER_CLOCK_SKEW_MAX, PROVIDER_LIST_ITEMS_MAX, PROVIDER_SETTING_BYTES_MAX, USER_NAME_BYTES_MAX,
-};
 use types::{Authentication, CredentialKind, IdentityProviderName, Millis, Reason, Refusal, Time, UserId};
 
 pub use self::conditions::JwtConditions;
+
+use crate::limits::{
+    ID_TOKEN_AGE_MAX, JWT_LEEWAY, LOGIN_TTL_DEFAULT, LOGIN_TTL_MAX, LOGIN_TTL_MIN, PROVIDER_CA_BYTES_MAX,
+    PROVIDER_CLOCK_SKEW_MAX, PROVIDER_LIST_ITEMS_MAX, PROVIDER_SETTING_BYTES_MAX, USER_NAME_BYTES_MAX,
+};
 
 /// Values of the `amr` claim (RFC 8176) by factor: knowledge, possession and inherence.
 const FACTORS: [&[&str]; 3] =

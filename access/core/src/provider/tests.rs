@@ -4,9 +4,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use crypto::sign::P256Signer;
 use serde_json::json;
-use types::limits::USER_GROUPS_BYTES_MAX;
 
 use super::*;
+use crate::limits::USER_GROUPS_BYTES_MAX;
 
 const SECONDS: u64 = 1_800_000_000;
 const NOW: Time = Time(SECONDS * 1_000);

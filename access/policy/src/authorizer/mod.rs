@@ -152,7 +152,7 @@ impl Authorizer {
     }
 
     /// Estimates the work that the namespace's policies add to an uncached decision, in the unit of
-    /// [`types::limits::POLICY_REQUEST_WORK_MAX`].
+    /// [`crate::limits::POLICY_REQUEST_WORK_MAX`].
     #[must_use]
     pub fn namespace_work(&self, request: &Request) -> usize {
         if self.namespace.is_none() {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use types::limits::POLICY_CACHE_BYTES_MAX;
 use types::{
     Action, CredentialKind, GroupName, Labels, Millis, NamespaceName, Posture, PostureReport, Principal, RiskLevel,
     Role, SpiffeId, Time, TrustDomain, UserId,
@@ -12,6 +11,7 @@ use types::{
 use super::Authorizer;
 use crate::attributes::Attributes;
 use crate::entities::{Input, Parties};
+use crate::limits::POLICY_CACHE_BYTES_MAX;
 use crate::schema::Model;
 use crate::{Context, Decision, Document, EndUser, HttpRequest, PolicySet, Request, Resource};
 

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use policy::limits::{POLICY_BYTES_MAX, POLICY_SET_BYTES_MAX, POLICY_STATEMENTS_MAX};
 use policy::{Authorizer, Context, Decision, Document, PolicySet, Request, Resource, Settings, roles_on, validate};
-use types::limits::{POLICY_BYTES_MAX, POLICY_SET_BYTES_MAX, POLICY_STATEMENTS_MAX};
 use types::{Action, Binding, Labels, NamespaceName, Principal, Role, Scope};
 
 const FORBID_ENCRYPT: &str = r#"forbid (principal, action == Action::"Encrypt", resource)"#;

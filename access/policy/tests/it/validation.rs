@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use policy::limits::{POLICY_DEPTH_MAX, POLICY_DIAGNOSTICS_MAX, POLICY_NESTING_MAX, POLICY_STATEMENTS_MAX};
 use policy::{
     Authorizer, Context, Diagnostic, Document, PolicySet, Request, Resource, Statement, statements, validate,
     validate_change,
 };
-use types::limits::{POLICY_DEPTH_MAX, POLICY_DIAGNOSTICS_MAX, POLICY_NESTING_MAX, POLICY_STATEMENTS_MAX};
 use types::{Action, NamespaceName, Principal};
 
 fn document(name: &str, text: &str) -> Document {

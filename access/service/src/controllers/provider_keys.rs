@@ -20,8 +20,9 @@ use kernel::node::provider_keys::KeyRefreshRequests;
 use kernel::node::unsealed::UnsealedNode;
 use state::{AttestorCommand, Command, IdentityProviderCommand, State};
 use tokio_util::sync::DropGuard;
-use types::limits::{BUNDLE_REFRESH_MIN, ISSUER_KEYS_REFRESH_INTERVAL, PROVIDER_KEYS_REFETCH_INTERVAL};
 use types::{Action, AttestorName, IdentityProviderName, Principal, Reason, Revision};
+
+use crate::limits::{BUNDLE_REFRESH_MIN, ISSUER_KEYS_REFRESH_INTERVAL, PROVIDER_KEYS_REFETCH_INTERVAL};
 
 /// The row that stores a provider's keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -24,10 +24,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use transport::{https, private_file};
-use types::limits::SECURITY_EVENT_BYTES_MAX;
 use types::{FrontEnd, Reason};
 use zeroize::Zeroizing;
 
+use crate::limits::SECURITY_EVENT_BYTES_MAX;
 use crate::metrics::{AccessMetrics, PollMetrics};
 use crate::security_event::verify_event;
 

@@ -18,11 +18,11 @@ use policy::hypothetical::{self, Attribute};
 use policy::{Authorizer, Decision, Document, PolicySet, Request, Resource};
 use proto::access::v1 as wire;
 use state::State;
-use types::limits::{ASSUMED_ATTRIBUTES_MAX, BATCH_ITEMS_MAX};
 use types::{Action, Authentication, GroupName, NamespaceName, PolicyName, Principal, Reason, Refusal, ResourceKind};
 
 use super::policy_queue::POLICY_QUEUE;
 use crate::AccessFeature;
+use crate::limits::{ASSUMED_ATTRIBUTES_MAX, BATCH_ITEMS_MAX};
 
 impl Query<AccessFeature> for wire::EvaluatePoliciesRequest {
     fn trim(&mut self) {

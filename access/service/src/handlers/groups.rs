@@ -16,11 +16,11 @@ use kernel::wire::page;
 use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
 use state::{Command, GroupCommand, Reply, State, rows};
-use types::limits::GROUP_MEMBERS_MAX;
 use types::{GroupName, Member, Principal, Reason, Refusal, ResourceKind};
 
 use super::roles::check_may_manage_admin;
 use crate::AccessFeature;
+use crate::limits::GROUP_MEMBERS_MAX;
 
 impl Mutation<AccessFeature> for wire::CreateGroupRequest {
     request_fields!(dry);

@@ -15,10 +15,11 @@ use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::access::v1 as wire;
 use state::{Command, IdentityProviderCommand, Reply, State, rows};
-use types::{IdentityProviderName, Reason, Refusal, ResourceKind, Scope, limits};
+use types::{IdentityProviderName, Reason, Refusal, ResourceKind, Scope};
 
 use super::policies::unmatched_user_name;
 use crate::AccessFeature;
+use crate::limits;
 
 impl Mutation<AccessFeature> for wire::SetIdentityProviderRequest {
     request_fields!(dry);

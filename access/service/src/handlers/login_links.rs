@@ -19,10 +19,11 @@ use kernel::request_fields;
 use kernel::wire::time;
 use proto::access::v1 as wire;
 use state::{AccessTokenCommand, Command, Reply, State};
-use types::{Millis, Reason, Refusal, RequestId, TokenId, limits};
+use types::{Millis, Reason, Refusal, RequestId, TokenId};
 
 use super::tokens::{access_token_grant, derive_id, hash_to_id, parse_ttl, reveal, token_name};
 use crate::AccessFeature;
+use crate::limits;
 
 /// The shortest `retry_secret` with which a used code is accepted again.
 const RETRY_SECRET_BYTES_MIN: usize = 16;

@@ -22,15 +22,15 @@ use kernel::wire::{page, time};
 use proto::access::v1 as wire;
 use state::rows::{LoginJwts, LoginMethod, LoginRole, LoginRoleSettings};
 use state::{AccessTokenCommand, Command, LoginRoleCommand, Reply, State, TokenGrant, TokenOrigin};
-use types::limits::{
-    CLIENT_CERTIFICATE_TTL_MAX, LOGIN_ROLE_MAX_TTL_DEFAULT, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX,
-    LOGIN_SECRET_TTL_DEFAULT, LOGIN_TTL_DEFAULT, SECRET_ID_PAIRS_MIN,
-};
 use types::{Authentication, LoginRoleName, Millis, Principal, Reason, Refusal, ResourceKind, SpiffeId, Time, TokenId};
 use zeroize::Zeroizing;
 
 use super::tokens::{derive_id, hash_to_id, new_grant, parse_ttl, renewable_command, reveal, token_name};
 use crate::AccessFeature;
+use crate::limits::{
+    CLIENT_CERTIFICATE_TTL_MAX, LOGIN_ROLE_MAX_TTL_DEFAULT, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX,
+    LOGIN_SECRET_TTL_DEFAULT, LOGIN_TTL_DEFAULT, SECRET_ID_PAIRS_MIN,
+};
 
 /// The start of a generated secret ID. Secret scanners can search for it.
 const SECRET_ID_PREFIX: &str = "chy_secret_";

@@ -18,11 +18,11 @@ use kernel::wire::time::timestamp;
 use policy::Document;
 use proto::access::v1 as wire;
 use state::{Command, PolicyCommand, Reply, State, rows};
-use types::limits::POLICY_SET_FILES_MAX;
 use types::{IdentityProviderName, NamespaceName, PolicyName, Reason, Refusal, ResourceKind, Revision, Scope};
 
 use super::policy_queue::POLICY_QUEUE;
 use crate::AccessFeature;
+use crate::limits::POLICY_SET_FILES_MAX;
 
 /// Number of diagnostics that an error message quotes.
 const DIAGNOSTICS_SHOWN: usize = 3;

@@ -5,7 +5,8 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit};
 use types::NamespaceName;
-use types::limits::CONCURRENT_POLICY_TASKS_MAX;
+
+use crate::limits::CONCURRENT_POLICY_TASKS_MAX;
 
 /// The queue that `ApplyPolicies`, `EvaluatePolicies` and `ListAccess` share.
 pub(super) static POLICY_QUEUE: PolicyQueue = PolicyQueue::new();

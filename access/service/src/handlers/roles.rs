@@ -17,9 +17,9 @@ use kernel::wire::{page, principals, time};
 use policy::{Settings, login_link};
 use proto::cluster::v1 as wire;
 use state::{Command, Reply, RoleCommand, State};
-use types::limits::BINDING_TTL_MAX;
 use types::{Binding, Millis, Principal, Reason, Refusal, ResourceKind, Role};
 
+use crate::limits::BINDING_TTL_MAX;
 use crate::{AccessFeature, wire as cluster};
 
 impl Mutation<AccessFeature> for wire::GrantRoleRequest {

@@ -31,10 +31,10 @@ use serde_json::{Map, Value};
 use state::{AccessTokenCommand, AccessTokenKind, AwsSession, Command, Reply, State, TokenGrant, TokenOrigin, rows};
 use types::{
     Action, Authentication, Millis, NamespaceName, Principal, Reason, Refusal, ResourceKind, Revision, Time, TokenId,
-    limits,
 };
 
 use crate::AccessFeature;
+use crate::limits;
 
 /// The scope that makes an OAuth 2.0 request an OpenID Connect request.
 const OPENID_SCOPE: &str = "openid";

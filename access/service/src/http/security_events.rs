@@ -12,8 +12,9 @@ use kernel::http::{ApiConnection, HttpApi, JSON, has_media_type};
 use kernel::pipeline::context::RequestContext;
 use proto::access::v1::ReceiveSecurityEventRequest;
 use serde_json::json;
-use types::limits::REQUEST_TIMEOUT;
 use types::{FrontEnd, IdentityProviderName, Reason, Refusal};
+
+use crate::limits::REQUEST_TIMEOUT;
 
 /// Responds with 202 once every node enforces the event. A status of 400 tells the sender not to try again.
 pub(super) async fn serve(State(api): State<Arc<HttpApi>>, request: Request) -> Response {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use types::limits::MESH_CACHE_ENTRIES_MAX;
+
+use crate::limits::MESH_CACHE_ENTRIES_MAX;
 
 /// Maps the SHA-256 of a credential to the result `V` of verifying it against the trust state `S`. The cache starts
 /// over when the trust state is replaced, and when it is full.

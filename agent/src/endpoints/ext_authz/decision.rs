@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use policy::{Context, Decision, EndUser, HttpRequest, Request, Resource};
 use tonic::codegen::http::StatusCode;
-use types::limits::TRAFFIC_METHOD_BYTES_MAX;
 use types::{Action, Authentication, CredentialKind, MeshMode, Principal, Time};
 
 use super::path::{normalize_extended_path, normalize_path, other_readings};
 use super::peer::{PeerCache, VerifiedPeer, decode_certificate, verify_certificate};
 use super::user::{UserCache, verify_user};
 use crate::endpoints::proxy::Destination;
+use crate::limits::TRAFFIC_METHOD_BYTES_MAX;
 use crate::manager::mesh::{MeshPolicy, TrafficOutcome, TrafficRecord};
 use crate::upstream::Snapshot;
 

@@ -16,12 +16,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
-use types::limits::{CONNECTION_IDLE_TIMEOUT, MESH_CHECK_BYTES_MAX};
 
 use super::decision::{Check, HttpCheck};
 use super::{Answer, BEARER_CHALLENGE, DESTINATION_KEY, Enforcer, FORWARDED_CERTIFICATES, join_values};
 use crate::endpoints::socket::Socket;
 use crate::endpoints::socket::call_tracking::ConnectionInfo;
+use crate::limits::{CONNECTION_IDLE_TIMEOUT, MESH_CHECK_BYTES_MAX};
 
 /// Serves the socket until the future is dropped, which also closes its connections.
 pub(crate) async fn serve_forward_auth(socket: Socket, limiter: ConnectionLimiter, enforcer: Arc<Enforcer>) {

@@ -21,13 +21,13 @@ use daemon::rate_limit::RateLimiter;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tonic::Status;
 use types::Principal;
-use types::limits::{MESH_LOG_BURST, MESH_LOGS_PER_SECOND};
 
 use self::decision::{Caches, Check, Denial, Verdict, decide};
 use self::policy_time::PolicyTime;
 use crate::attest::peer::Peer;
 use crate::endpoints::context::{WorkloadContext, require_snapshot};
 use crate::endpoints::proxy::{Destination, ProxyAttestation};
+use crate::limits::{MESH_LOG_BURST, MESH_LOGS_PER_SECOND};
 use crate::manager::mesh::TrafficRecord;
 
 /// Tells the backend the peer's SPIFFE ID.

@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
-use types::limits::MESH_PATH_BYTES_MAX;
+
+use crate::limits::MESH_PATH_BYTES_MAX;
 
 /// The ASCII characters that may occur in a decoded segment, but not literally in a path (RFC 3986 §3.3).
 const ESCAPED: &AsciiSet = &CONTROLS

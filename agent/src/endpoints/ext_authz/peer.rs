@@ -6,10 +6,10 @@ use std::sync::Arc;
 use ca::{Bundles, PeerRefusal, Serial};
 use percent_encoding::percent_decode_str;
 use rustls::pki_types::CertificateDer;
-use types::limits::PEER_CHAIN_MAX;
 use types::{AgentName, SpiffeId, Time};
 
 use super::cache::VerificationCache;
+use crate::limits::PEER_CHAIN_MAX;
 use crate::upstream::Snapshot;
 
 pub(super) type PeerCache = VerificationCache<Snapshot, VerifiedPeer>;

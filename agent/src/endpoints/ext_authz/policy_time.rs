@@ -8,7 +8,8 @@ use daemon::keyed_limiter::KeyedLimiter;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use types::NamespaceName;
-use types::limits::POLICY_CPU_DIVISOR;
+
+use crate::limits::POLICY_CPU_DIVISOR;
 
 /// For how long a namespace may use its share in advance.
 const BURST: Duration = Duration::from_secs(1);

@@ -116,7 +116,7 @@ impl Ca {
             spiffe_id: self.id(name),
             dns_names: Vec::new(),
             svid_ttl: Millis::from_hours(1),
-            jwt_svid_ttl: types::limits::JWT_SVID_TTL,
+            jwt_svid_ttl: crate::limits::JWT_SVID_TTL,
             expires: None,
         }
     }
@@ -381,7 +381,7 @@ fn external_peer_is_only_a_workload_and_can_be_quarantined() {
     world.set_policy(vec![MeshChange::Revocations(shop(), vec![(target, None)])]);
     assert_eq!(world.read(&svid), always_denied(403, "quarantined"));
     world.set_policy(Vec::new());
-    world.now = START.after(types::limits::SVID_TTL_MAX);
+    world.now = START.after(crate::limits::SVID_TTL_MAX);
     assert_eq!(world.read(&svid), always_denied(403, "certificate_expired"), "it must not outlast a revocation");
     world.now = START;
     world.snapshot = snapshot(&world.ca, false, None);

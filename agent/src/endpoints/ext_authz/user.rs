@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use access::provider::VerifiedUser;
 use types::Time;
-use types::limits::MESH_CACHED_TOKEN_BYTES_MAX;
 
 use super::cache::VerificationCache;
+use crate::limits::MESH_CACHED_TOKEN_BYTES_MAX;
 use crate::manager::mesh::MeshPolicy;
 
 pub(super) type UserCache = VerificationCache<MeshPolicy, VerifiedUser>;

@@ -19,14 +19,14 @@ use daemon::{ConnectionLimiter, LimitedStream, OpenFilesError, Source};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{UnixListener, UnixStream};
 use tonic::transport::server::Connected;
-use types::limits::{
-    AGENT_OPEN_FILES_MIN, AGENT_RESERVED_FILES, CONNECTION_IDLE_TIMEOUT, WORKLOAD_CONNECTIONS_MAX,
-    WORKLOAD_CONNECTIONS_PER_UID_MAX,
-};
 
 use self::call_tracking::ConnectionInfo;
 use crate::attest::peer::{FileId, Peer};
 use crate::common::safe_fs;
+use crate::limits::{
+    AGENT_OPEN_FILES_MIN, AGENT_RESERVED_FILES, CONNECTION_IDLE_TIMEOUT, WORKLOAD_CONNECTIONS_MAX,
+    WORKLOAD_CONNECTIONS_PER_UID_MAX,
+};
 
 /// File descriptors per connection: the socket, the pidfd, and one file under `/proc` during attestation.
 const FILES_PER_CONNECTION: usize = 3;

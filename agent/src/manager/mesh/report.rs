@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use access::traffic::TICK;
 use tokio::time::Instant;
-use types::limits::TRAFFIC_RECORDS_MAX;
 
 use super::MeshHandle;
 use crate::common::backoff::Backoff;
 use crate::common::clock;
+use crate::limits::TRAFFIC_RECORDS_MAX;
 use crate::upstream::{TrafficReceipt, TrafficReport, Upstream, UpstreamError};
 
 /// How often denials and changed revisions are reported.

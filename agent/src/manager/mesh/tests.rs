@@ -347,7 +347,7 @@ async fn namespace_that_floods_many_services_loses_only_its_own_records() {
     (0..20_000).for_each(|number| mesh.record(denial(&format!("evil/{number}"), 1)));
     (0..10).for_each(|number| mesh.record(denial("pay/api", number)));
     let records = mesh.take_records();
-    assert!(records.len() < types::limits::AGENT_TRAFFIC_BYTES_MAX / 512, "{}", records.len());
+    assert!(records.len() < crate::limits::AGENT_TRAFFIC_BYTES_MAX / 512, "{}", records.len());
     let is_complete = |record: &TrafficRecord| record.http.as_ref().is_some_and(|http| !http.path.is_empty());
     let first = records.iter().take(20).filter(|(record, _)| record.namespace == ns("pay") && is_complete(record));
     assert_eq!(first.count(), 10);

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, HashMap};
 
 use access::traffic::{Decision, Summarizer, Tally};
-use types::limits::{AGENT_TRAFFIC_BYTES_MAX, TRAFFIC_METHOD_BYTES_MAX, TRAFFIC_TEXT_BYTES_MAX};
 use types::{NamespaceName, SpiffeId, Time};
 
 use super::{TrafficOutcome, TrafficRecord};
+use crate::limits::{AGENT_TRAFFIC_BYTES_MAX, TRAFFIC_METHOD_BYTES_MAX, TRAFFIC_TEXT_BYTES_MAX};
 
 /// A level of detail: the size that a table may reach at this level, and the step down to the next one.
 type Level = (usize, fn(&mut TrafficRecord));

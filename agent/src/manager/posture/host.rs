@@ -6,7 +6,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use types::Posture;
-use types::limits::POSTURE_TEXT_BYTES_MAX;
+
+use crate::limits::POSTURE_TEXT_BYTES_MAX;
 
 /// The `SecureBoot` variable with the GUID of UEFI's global variables. It holds four bytes of attributes and the value.
 const SECURE_BOOT_FILE: &str = "sys/firmware/efi/efivars/SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";

@@ -13,7 +13,8 @@ use kernel::node::unsealed::UnsealedNode;
 use kernel::node::{audit_logs, audit_placement};
 use proto::member::v1::AuditRange;
 use tokio::time::sleep;
-use types::limits::AUDIT_HOLDERS_MIN;
+
+use crate::limits::AUDIT_HOLDERS_MIN;
 
 /// Delay before another attempt if no peer supplied the records, and between checks for new logs and missing ranges.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

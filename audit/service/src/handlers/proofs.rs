@@ -12,8 +12,9 @@ use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::pipeline::relay::{RelayedQuery, SLOW_RELAY_TIMEOUT};
 use kernel::wire::page;
 use proto::audit::v1 as wire;
-use types::{NodeId, Reason, Refusal, limits};
+use types::{NodeId, Reason, Refusal};
 
+use crate::limits;
 use crate::{AuditFeature, wire as audit};
 
 /// Size of the leaves in one `ReadLeaves` response.

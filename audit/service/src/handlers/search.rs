@@ -19,10 +19,10 @@ use kernel::pipeline::run_to_completion;
 use kernel::pipeline::target::Target;
 use kernel::wire::{page, time};
 use proto::audit::v1 as wire;
-use types::limits::AUDIT_SEARCHES_MAX;
 use types::path_prefixes::is_under;
 use types::{Action, NamespaceName, NodeId, Principal, Reason, Refusal, ResourceKind};
 
+use crate::limits::AUDIT_SEARCHES_MAX;
 use crate::{AuditFeature, wire as audit};
 
 /// A search that ends at least this long ago does not ask the other nodes for their latest records.

@@ -21,9 +21,10 @@ use proto::rpc::ServerStreaming;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use types::{Action, ClusterId, Generation, NodeId, Reason, Refusal, Time, limits};
+use types::{Action, ClusterId, Generation, NodeId, Reason, Refusal, Time};
 
 use super::search::{Filter, parse_target, search};
+use crate::limits;
 use crate::{AuditFeature, wire as audit};
 
 /// Delay between checks for new records.

@@ -2,10 +2,9 @@
 
 use std::io;
 
-use types::limits::AUDIT_SEGMENT_BYTES_MAX;
-
 use super::*;
 use crate::disk::{LogFile, SyncFn};
+use crate::limits::AUDIT_SEGMENT_BYTES_MAX;
 
 /// A real disk that skips syncs. Recovery does not depend on them, and thousands of syncs would be slow.
 struct NoSyncDisk;

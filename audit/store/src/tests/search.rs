@@ -2,10 +2,10 @@
 
 use audit::{Detail, DetailValue, Outcome, Record};
 use types::Reason;
-use types::limits::{AUDIT_BLOCK_RECORDS, MESSAGE_BYTES_MAX};
 
 use super::*;
 use crate::files::Segment;
+use crate::limits::{AUDIT_BLOCK_RECORDS, MESSAGE_BYTES_MAX};
 use crate::summary::Summary;
 use crate::{OutcomeKind, Query};
 

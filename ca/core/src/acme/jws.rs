@@ -7,10 +7,10 @@ use crypto::jws::Algorithm;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use types::limits::{ACME_NONCE_TTL, ACME_REQUEST_BYTES_MAX};
 use types::{AcmeAccountId, AcmeKeyId, Refusal, RequestId, Time};
 
 use super::{ALGORITHMS, AccountKey, AcmePath, ProblemType, Resource};
+use crate::limits::{ACME_NONCE_TTL, ACME_REQUEST_BYTES_MAX};
 
 /// A well-formed request. Nothing in it is authentic until [`SignedRequest::verify`] has accepted it.
 #[derive(Clone, Debug)]

@@ -5,12 +5,12 @@
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use types::limits::{ACME_CONTACT_BYTES_MAX, ACME_CONTACTS_MAX, CERTIFICATE_NAMES_MAX};
 use types::{AcmeOrderId, Refusal};
 
 use super::jws::{EncodedJws, Jws, account_in, decode_base64, malformed, parse_json};
 use super::{AccountKey, Binding, ChallengeKind, ProblemType, Resource, SignedRequest, Signer};
 use crate::DnsName;
+use crate::limits::{ACME_CONTACT_BYTES_MAX, ACME_CONTACTS_MAX, CERTIFICATE_NAMES_MAX};
 use crate::pki::{CertificateName, RevocationReason};
 
 /// The operation of a request, with its validated arguments.

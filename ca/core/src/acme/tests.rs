@@ -4,10 +4,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use crypto::sign::P256Signer;
 use serde_json::{Value, json};
-use types::limits::ACME_NONCE_TTL;
 use types::{Millis, Refusal, Time};
 
 use super::*;
+use crate::limits::ACME_NONCE_TTL;
 
 const NOW: Time = Time(0x0197_6e2f_2c00);
 const NONCE: [u8; 20] = [0x01, 0x97, 0x6e, 0x2f, 0x2c, 0x00, 0x70, 0, 0x80, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4];

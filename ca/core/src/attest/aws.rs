@@ -21,7 +21,7 @@ const MESSAGE_DIGEST: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 4];
 pub struct AwsSigners {
     /// The RSA-2048 certificate of each region in use, in DER. Only their keys are used.
     pub certificates: Vec<Vec<u8>>,
-    /// For how long after its start an instance can enroll, if not for [`types::limits::EVIDENCE_AGE_MAX`].
+    /// For how long after its start an instance can enroll, if not for [`crate::limits::EVIDENCE_AGE_MAX`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_instance_age: Option<Millis>,
 }

@@ -3,11 +3,11 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use types::limits::AUDIENCE_BYTES_MAX;
 use types::{Refusal, Time};
 
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, claim_values};
 use crate::jwt::{HeaderRules, UnverifiedToken};
+use crate::limits::AUDIENCE_BYTES_MAX;
 
 /// The service account tokens of the Kubernetes cluster that the nodes are configured for.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -11,9 +11,6 @@ mod x509;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use types::limits::{
-    ATTESTOR_CONDITIONS_MAX, ATTESTOR_TRUST_BYTES_MAX, EVIDENCE_AGE_MAX, JWT_LEEWAY, SPIFFE_ID_BYTES_MAX,
-};
 use types::{AgentName, ClusterId, Millis, NamespaceName, Reason, Refusal, SpkiHash, Time};
 
 pub use aws::AwsSigners;
@@ -21,6 +18,9 @@ pub use kubernetes::KubernetesTokens;
 pub use token::{TokenIssuer, claim_values, find_claim, is_email_verified};
 pub use x509::{MachineRoots, proof_bytes};
 
+use crate::limits::{
+    ATTESTOR_CONDITIONS_MAX, ATTESTOR_TRUST_BYTES_MAX, EVIDENCE_AGE_MAX, JWT_LEEWAY, SPIFFE_ID_BYTES_MAX,
+};
 use crate::{Template, TemplateValues};
 
 /// Verified attributes of a candidate (an agent that wants to enroll), by name. An attribute can have several values.

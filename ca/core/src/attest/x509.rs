@@ -4,11 +4,11 @@
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use serde::{Deserialize, Serialize};
 use types::id::to_hex;
-use types::limits::PEER_CHAIN_MAX;
 use types::{ClusterId, Refusal, SpkiHash, Time};
 use webpki::{EndEntityCert, KeyUsage};
 
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size};
+use crate::limits::PEER_CHAIN_MAX;
 use crate::parsed::{AltName, ParsedCertificate, parse_x509};
 
 /// The root CAs to which machine certificates must chain.

@@ -5,9 +5,9 @@
 
 use crypto::sign::POINT_BYTES;
 use serde::{Deserialize, Serialize};
-use types::limits::{AUTHORITY_DRAIN_PERIOD, BUNDLE_ROOTS_MAX};
 use types::{NodeId, Reason, Refusal, SpkiHash, Time, TrustDomain, named_enum};
 
+use crate::limits::{AUTHORITY_DRAIN_PERIOD, BUNDLE_ROOTS_MAX};
 use crate::lint;
 
 named_enum! {

@@ -6,13 +6,13 @@ use std::ops::Range;
 
 use crypto::jws::PublicKey;
 use rustls::pki_types::CertificateDer;
-use types::limits::{EXTERNAL_AUTHORITIES_MAX, EXTERNAL_KEY_ID_BYTES_MAX, FEDERATED_BUNDLE_BYTES_MAX, SVID_TTL_MAX};
 use types::path_prefixes::is_under;
 use types::{Reason, Refusal, SpiffeId, SpkiHash, Time, TrustDomain};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use super::{Bundle, Bundles, JwtKey, jwks, to_trust_anchor};
 use crate::jwt::{JwtSvid, parse_numeric_date};
+use crate::limits::{EXTERNAL_AUTHORITIES_MAX, EXTERNAL_KEY_ID_BYTES_MAX, FEDERATED_BUNDLE_BYTES_MAX, SVID_TTL_MAX};
 
 /// The name attribute `O=Chancery` in DER. Every root of ours contains it and no external root may, so the SDKs can
 /// pick the roots that verify a node without parsing certificates.

@@ -8,12 +8,12 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use crypto::jws::PublicKey;
 use serde::{Deserialize, Serialize};
 use serde_json::ser::{PrettyFormatter, Serializer};
-use types::limits::{BUNDLE_REFRESH_HINT, MESSAGE_BYTES_MAX};
 use types::{Millis, TrustDomain};
 
 use super::{Bundle, JwtKey, is_ca_certificate};
 use crate::CaError;
 use crate::jwt::coordinates;
+use crate::limits::{BUNDLE_REFRESH_HINT, MESSAGE_BYTES_MAX};
 use crate::parsed::{KeyKind, ParsedCertificate, rsa_numbers};
 
 const X509_SVID: &str = "x509-svid";

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use crypto::jws::PublicKey;
 use rustls::pki_types::{CertificateDer, TrustAnchor};
-use types::limits::BUNDLE_REFRESH_HINT;
 use types::{Millis, TrustDomain};
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 
 pub use self::jwks::read_oidc_keys;
+use crate::limits::BUNDLE_REFRESH_HINT;
 use crate::parsed::{KeyKind, ParsedCertificate, key_kind, rsa_key_numbers};
 use crate::{Authority, jwt};
 

@@ -69,10 +69,10 @@ impl<'a> ApiRootIssuer<'a> {
 
 #[cfg(test)]
 mod tests {
-    use types::limits::API_CERTIFICATE_TTL;
     use types::{Millis, NodeId};
 
     use super::*;
+    use crate::limits::API_CERTIFICATE_TTL;
     use crate::testkit::{NOW, requested_key, serial};
 
     #[test]

@@ -10,12 +10,12 @@ use std::net::IpAddr;
 use std::ops::{Deref, Range};
 
 use crypto::sign::P256Signer;
-use types::limits::{AUTHORITY_LIFETIME, SVID_BACKDATE, SVID_TTL_MAX};
 use types::{AgentName, Millis, NodeId, Reason, Refusal, SpiffeId, SpkiHash, Time, TrustDomain};
 
 use crate::der::{self, PRINTABLE_STRING, UTF8_STRING, attribute, whole_seconds};
 use crate::entry::NamespaceGrant;
 use crate::keys::spki_hash;
+use crate::limits::{AUTHORITY_LIFETIME, SVID_BACKDATE, SVID_TTL_MAX};
 use crate::lint::{LintFailure, LintedCertificate};
 use crate::parsed::{AltName, ParsedCertificate};
 use crate::spec::CertificateSpec;

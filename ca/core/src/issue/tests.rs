@@ -6,11 +6,11 @@ use std::process::Command;
 use expect_test::{Expect, expect};
 use rcgen::{CertificateParams, DnType, DnValue};
 use types::Revision;
-use types::limits::SVID_TTL_DEFAULT;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::*;
+use crate::limits::SVID_TTL_DEFAULT;
 use crate::testkit::{NOW, TestCa, dns, requested_key, serial, sole_identity};
 use crate::{Entry, EntrySpec, Parent, RcgenKey, Selector, Step};
 

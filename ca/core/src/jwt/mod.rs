@@ -8,14 +8,14 @@ use crypto::jws::{self, Algorithm};
 use crypto::sign::P256Signer;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use types::limits::{
-    AUDIENCE_BYTES_MAX, AUDIENCES_MAX, ISSUER_KEYS_TRIED_MAX, JWT_BYTES_MAX, JWT_LEEWAY, SVID_BACKDATE,
-};
 use types::{AgentName, Reason, Refusal, SpiffeId, Time};
 
 use crate::authority::Authority;
 use crate::issue::IssueError;
 use crate::issue::check_can_sign;
+use crate::limits::{
+    AUDIENCE_BYTES_MAX, AUDIENCES_MAX, ISSUER_KEYS_TRIED_MAX, JWT_BYTES_MAX, JWT_LEEWAY, SVID_BACKDATE,
+};
 use crate::{Bundle, CaError, Identity, JwtKey, NamespaceGrant, Serial};
 
 /// The private claim that names the agent to which a JWT-SVID was issued.

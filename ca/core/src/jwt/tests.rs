@@ -8,7 +8,7 @@ use crate::testkit::{NOW, TestCa, sole_identity};
 const DB: &str = "spiffe://example.org/ns/pay/db";
 
 fn issue_token(test_ca: &TestCa, audience: &[&str], now: Time) -> Result<IssuedJwt, IssueError> {
-    let identity = &sole_identity(&test_ca.entry(&[], types::limits::SVID_TTL_DEFAULT));
+    let identity = &sole_identity(&test_ca.entry(&[], crate::limits::SVID_TTL_DEFAULT));
     let audience: Vec<String> = audience.iter().map(|value| (*value).to_owned()).collect();
     let serial = Serial::for_svid([1; 32], 7, &types::SpkiHash([2; 32]));
     let issuer = Some("https://id.example.org");
@@ -27,7 +27,7 @@ fn sign_token(signer: &P256Signer, header: &Value, claims: &Value) -> String {
 fn token_lasts_as_long_as_its_entry_says() {
     let test_ca = TestCa::new("example.org");
     let jwt_svid_ttl = Millis::from_hours(2);
-    let identity = &Identity { jwt_svid_ttl, ..sole_identity(&test_ca.entry(&[], types::limits::SVID_TTL_DEFAULT)) };
+    let identity = &Identity { jwt_svid_ttl, ..sole_identity(&test_ca.entry(&[], crate::limits::SVID_TTL_DEFAULT)) };
     let grant = test_ca.grant();
     let audience = &[DB.to_owned()];
     let serial = Serial::from_random([1; 32]);
@@ -40,7 +40,7 @@ fn token_lasts_as_long_as_its_entry_says() {
 fn token_names_its_agent() {
     let test_ca = TestCa::new("example.org");
     let host = AgentName::parse("host-1").expect("valid name");
-    let identity = &sole_identity(&test_ca.entry(&[], types::limits::SVID_TTL_DEFAULT));
+    let identity = &sole_identity(&test_ca.entry(&[], crate::limits::SVID_TTL_DEFAULT));
     let bundle = Bundle::from_authorities(test_ca.grant().trust_domain.clone(), 0, [&test_ca.authority]);
     let audience = [DB.to_owned()];
     let serial = Serial::from_random([1; 32]);

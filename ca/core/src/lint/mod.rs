@@ -5,11 +5,11 @@
 //! can bypass the lint.
 
 use rustls::pki_types::CertificateDer;
-use types::limits::{AUTHORITY_LIFETIME, SVID_BACKDATE};
 use types::{Millis, SpkiHash, Time, TrustDomain};
 
 use crate::der::{self, attribute, whole_seconds};
 use crate::keys::spki_hash;
+use crate::limits::{AUTHORITY_LIFETIME, SVID_BACKDATE};
 use crate::parsed::{AltName, KeyKind, ParsedCertificate, usage};
 use crate::spec::CertificateSpec;
 use crate::{RequestedKey, Serial};

@@ -6,10 +6,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyUsagePurpose, SanType,
 };
 use types::NodeId;
-use types::limits::SVID_TTL_DEFAULT;
 
 use super::*;
 use crate::keys::RcgenKey;
+use crate::limits::SVID_TTL_DEFAULT;
 use crate::testkit::{NOW, TestCa, authority_name, extension, requested_key, serial, uri, uris_der, x509_time};
 use crate::{CaError, generate_authority};
 

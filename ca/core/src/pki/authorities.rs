@@ -2,12 +2,12 @@
 //! (`docs/spec/identities.md` §16).
 
 use crypto::sign::P256Signer;
-use types::limits::AUTHORITY_LIFETIME;
 use types::{Reason, Refusal, Time, TrustDomain};
 
 use super::path::CaCertificate;
 use super::{CertificateName, Chain, CrlContents, IssuerKey, IssuerKeyType, IssuerUrls, Usage, der, sign_crl};
 use crate::bundle::external::is_usable_lasting_root;
+use crate::limits::AUTHORITY_LIFETIME;
 use crate::parsed::ParsedCertificate;
 use crate::spec::CertificateSpec;
 use crate::{Authority, CaError, DnsName, IssueError, JwtKey, RequestedKey, Serial};

@@ -1,12 +1,12 @@
 //! The validated certificate chain of one version of a certificate issuer.
 
 use serde::{Deserialize, Serialize};
-use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_CHAIN_BYTES_MAX};
 use types::{Cause, Reason, Refusal, Time};
 
 use super::key::UnverifiedSigner;
 use super::path::{self, CaCertificate};
 use super::{CertificateName, IssuerKey, Profile, Subject, Usage, der};
+use crate::limits::{CHAIN_CANDIDATES_MAX, ISSUER_CHAIN_BYTES_MAX};
 use crate::lint::LintedCertificate;
 use crate::parsed::ParsedCertificate;
 use crate::spec::CertificateSpec;

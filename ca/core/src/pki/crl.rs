@@ -1,13 +1,13 @@
 //! Certificate revocation lists (RFC 5280 §5).
 
 use serde::{Deserialize, Serialize};
-use types::limits::IMPORTED_CRL_ENTRIES_MAX;
 use types::{Refusal, Time, named_enum};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::path::CaCertificate;
 use super::{Chain, IssuerKey, der, excerpt};
 use crate::der::encode_tlv;
+use crate::limits::IMPORTED_CRL_ENTRIES_MAX;
 use crate::parsed::time_from_seconds;
 use crate::{CaError, RequestedKey, Serial, Signer as _};
 

@@ -5,11 +5,11 @@ use crypto::asymmetric::{KeyType, MessageHasher, MlDsaParameters, SignatureInput
 use crypto::hash::HashFunction;
 use rustls::pki_types::alg_id;
 use serde::{Deserialize, Serialize};
-use types::limits::{ISSUER_ROOT_TTL_MAX, ISSUER_ROOT_TTL_MIN, SVID_BACKDATE};
 use types::{Millis, Reason, Refusal, Time, named_enum};
 
 use super::{Chain, Subject};
 use crate::der::{self, ECDSA_SHA256, encode_signed, encode_tlv};
+use crate::limits::{ISSUER_ROOT_TTL_MAX, ISSUER_ROOT_TTL_MIN, SVID_BACKDATE};
 use crate::spec::CertificateSpec;
 use crate::{CaError, IssueError, RequestedKey, Serial, Signer};
 

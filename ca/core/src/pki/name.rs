@@ -5,12 +5,12 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use types::limits::{CERTIFICATE_NAME_BYTES_MAX, DNS_NAME_BYTES_MAX};
 use types::{Refusal, SpiffeId};
 use x509_parser::extensions::GeneralName;
 
 use super::excerpt;
 use crate::DnsName;
+use crate::limits::{CERTIFICATE_NAME_BYTES_MAX, DNS_NAME_BYTES_MAX};
 use crate::parsed::parse_ip_address;
 
 /// A name in a certificate. Its text form is `db.example.org`, `*.example.org`, an IP address, a URI, an email address

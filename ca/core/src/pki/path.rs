@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use types::Time;
-use types::limits::ISSUER_CHAIN_LENGTH_MAX;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::X509Certificate;
 
@@ -16,6 +15,7 @@ use super::constraints::NameConstraints;
 use super::{Usage, der, excerpt, inspect};
 use crate::RequestedKey;
 use crate::der::encode_tlv;
+use crate::limits::ISSUER_CHAIN_LENGTH_MAX;
 use crate::parsed::{parse_x509, time_from_seconds};
 
 /// Limits the search, because certificates that sign each other form exponentially many paths.

@@ -1,11 +1,11 @@
 //! The name patterns of a certificate profile. `*` matches any characters, and a `{variable}` stands for a part of the
 //! caller's identity.
 
-use types::limits::{CERTIFICATE_NAME_BYTES_MAX, PROFILE_RULES_MAX};
 use types::wildcard::matches_pattern;
 use types::{Cause, Principal, Reason, Refusal};
 
 use super::{CertificateName, Profile, Usage};
+use crate::limits::{CERTIFICATE_NAME_BYTES_MAX, PROFILE_RULES_MAX};
 use crate::{Template, TemplateValues};
 
 impl Profile {

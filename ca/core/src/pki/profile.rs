@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use types::limits::{
-    CERTIFICATE_NAMES_MAX, LEAF_BACKDATE_MAX, LEAF_MAX_TTL_DEFAULT, LEAF_TTL_DEFAULT, LEAF_TTL_MAX, LEAF_TTL_MIN,
-    PROFILE_RULES_MAX, SVID_BACKDATE, SVID_TTL_MAX, UNSTORED_LEAF_TTL_MAX, VAULT_NAME_BYTES_MAX, VAULT_ROLE_BYTES_MAX,
-};
 use types::{Cause, Millis, Reason, Refusal, named_enum};
 use x509_parser::asn1_rs::Oid;
 
 use super::pattern::matches_any;
 use super::{CertificateName, IpRange, Subject, SubordinateCa};
+use crate::limits::{
+    CERTIFICATE_NAMES_MAX, LEAF_BACKDATE_MAX, LEAF_MAX_TTL_DEFAULT, LEAF_TTL_DEFAULT, LEAF_TTL_MAX, LEAF_TTL_MIN,
+    PROFILE_RULES_MAX, SVID_BACKDATE, SVID_TTL_MAX, UNSTORED_LEAF_TTL_MAX, VAULT_NAME_BYTES_MAX, VAULT_ROLE_BYTES_MAX,
+};
 use crate::parsed::KeyKind;
 use crate::{DnsName, RequestedKey, Template, der};
 

@@ -1,13 +1,13 @@
 //! Certificate signing requests for ordinary certificates. Only the public key and the names are used.
 
 use types::Refusal;
-use types::limits::CERTIFICATE_NAMES_MAX;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::extensions::ParsedExtension;
 
 use super::CertificateName;
 use crate::csr::{RequestedKey, invalid_csr, parse};
+use crate::limits::CERTIFICATE_NAMES_MAX;
 
 const ASKS_FOR_CA: &str = "it asks for a CA certificate, which only a CA profile issues";
 

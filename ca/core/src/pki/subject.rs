@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 use types::Refusal;
-use types::limits::ISSUER_SUBJECT_BYTES_MAX;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::der::{self, IA5_STRING, PRINTABLE_STRING, UTF8_STRING};
 use super::excerpt;
+use crate::limits::ISSUER_SUBJECT_BYTES_MAX;
 
 /// A distinguished name. As in RFC 4514, the text lists the most specific attribute first, and the
 /// encoding lists it last. A backslash escapes a comma.

@@ -1,11 +1,11 @@
 //! Tests of chains, names and issuance on company hierarchies that OpenSSL made (`tests/fixtures/pki/generate.sh`).
 
 use crypto::pki_file;
-use types::limits::{LEAF_MAX_TTL_DEFAULT, LEAF_TTL_MAX, SVID_BACKDATE};
 use types::{Millis, Reason, Refusal, Time};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::*;
+use crate::limits::{LEAF_MAX_TTL_DEFAULT, LEAF_TTL_MAX, SVID_BACKDATE};
 use crate::parsed::ParsedCertificate;
 use crate::{CaError, DnsName, IssueError, RequestedKey, Serial};
 
@@ -405,7 +405,7 @@ fn ocsp_request_names_one_certificate_in_any_encoding() {
 
 #[test]
 fn largest_revocation_list_fits_in_a_message() {
-    use types::limits::{IMPORTED_CRL_ENTRIES_MAX, MESSAGE_BYTES_MAX};
+    use crate::limits::{IMPORTED_CRL_ENTRIES_MAX, MESSAGE_BYTES_MAX};
     let entry =
         |byte| RevokedCertificate { serial: serial(byte), revoked_at: NOW, reason: RevocationReason::Superseded };
     let list = RevocationList::new(&[9, 1, 5].map(entry)).expect("packs");

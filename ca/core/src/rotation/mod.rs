@@ -11,12 +11,12 @@
 
 use std::collections::BTreeSet;
 
-use types::limits::{
-    AUTHORITY_ACTIVE_PERIOD, AUTHORITY_CERTIFICATE_TIMEOUT, AUTHORITY_DRAIN_PERIOD, EMERGENCY_ACK_TIMEOUT, SVID_TTL_MAX,
-};
 use types::{Millis, NodeId, Reason, Refusal, SpkiHash, Time};
 
 use crate::authority::check_bundle_capacity;
+use crate::limits::{
+    AUTHORITY_ACTIVE_PERIOD, AUTHORITY_CERTIFICATE_TIMEOUT, AUTHORITY_DRAIN_PERIOD, EMERGENCY_ACK_TIMEOUT, SVID_TTL_MAX,
+};
 use crate::{Authority, AuthorityState, Step};
 
 /// A rotation action that is due now.
@@ -51,7 +51,7 @@ pub struct RotationContext<'a> {
     /// listing an extra one only delays the activation.
     pub holders: &'a [SvidHolder],
     /// The largest TTL that an unexpired SVID can have: the maximum over all registration entries, or
-    /// [`types::limits::SVID_TTL_DEFAULT`] if there are none. When an entry's TTL is lowered, its old TTL still counts
+    /// [`crate::limits::SVID_TTL_DEFAULT`] if there are none. When an entry's TTL is lowered, its old TTL still counts
     /// until SVIDs issued with it have expired.
     pub svid_ttl_max: Millis,
     /// How often federated trust domains fetch the bundle, or zero if there are none. While another authority is

@@ -2,9 +2,9 @@
 //! agent's SVIDs checks invariant 8.
 
 use proptest::prelude::*;
-use types::limits::{AUTHORITY_ACTIVE_PERIOD, AUTHORITY_LIFETIME, BUNDLE_ROOTS_MAX, SVID_TTL_DEFAULT};
 
 use super::*;
+use crate::limits::{AUTHORITY_ACTIVE_PERIOD, AUTHORITY_LIFETIME, BUNDLE_ROOTS_MAX, SVID_TTL_DEFAULT};
 use crate::testkit::NOW;
 
 const HOUR: Millis = Millis::from_hours(1);

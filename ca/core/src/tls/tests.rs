@@ -103,7 +103,7 @@ fn either_side_rejects_foreign_or_expired_peer() {
     let unknown = Err(CertificateError::UnknownIssuer.into());
     assert_eq!(handshake(identity(&foreign), identity(&test_ca), any(), any(), NOW), unknown);
     assert_eq!(handshake(identity(&test_ca), identity(&foreign), any(), any(), NOW), unknown);
-    let late = NOW.after(types::limits::SVID_TTL_DEFAULT).after(types::Millis(1_000));
+    let late = NOW.after(crate::limits::SVID_TTL_DEFAULT).after(types::Millis(1_000));
     let expired = Err(CertificateError::Expired.into());
     assert_eq!(handshake(identity(&test_ca), identity(&test_ca), any(), any(), late), expired);
 }

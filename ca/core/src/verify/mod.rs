@@ -8,10 +8,10 @@
 //! their root is removed.
 
 use rustls::pki_types::{CertificateDer, UnixTime};
-use types::limits::PEER_CHAIN_MAX;
 use types::{SpiffeId, SpiffeIdError, Time, TrustDomain};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
+use crate::limits::PEER_CHAIN_MAX;
 use crate::parsed::{ParsedCertificate, usage};
 use crate::{Bundles, der};
 

@@ -4,11 +4,11 @@
 use crypto::sign::P256Signer;
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose};
 use types::Millis;
-use types::limits::SVID_TTL_DEFAULT;
 
 use super::*;
 use crate::Bundle;
 use crate::keys::RcgenKey;
+use crate::limits::SVID_TTL_DEFAULT;
 use crate::testkit::{NOW, TestCa, extension, serial, uri};
 
 fn verify(chain: &[&[u8]], bundles: &Bundles, now: Time) -> Result<SpiffeId, PeerRefusal> {

@@ -13,7 +13,9 @@ use kernel::node::Node;
 use kernel::node::authority::jwt_key_hash;
 use kernel::node::unsealed::UnsealedNode;
 use state::{AuthorityCommand, AuthorityStep, Command, State};
-use types::{Reason, Refusal, Time, limits};
+use types::{Reason, Refusal, Time};
+
+use crate::limits;
 
 /// How often a node that has just been unsealed checks for its first lease.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);

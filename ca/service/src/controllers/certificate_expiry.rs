@@ -7,8 +7,8 @@ use kernel::node::Node;
 use kernel::node::unsealed::{UnsealedNode, effective_time};
 use state::State;
 use types::Time;
-use types::limits::CERTIFICATE_EXPIRY_WARNING;
 
+use crate::limits::CERTIFICATE_EXPIRY_WARNING;
 use crate::metrics::pki::{PkiMetrics, PkiSample};
 
 /// Minimum pause between samples.

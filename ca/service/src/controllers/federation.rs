@@ -18,8 +18,9 @@ use kernel::node::Node;
 use kernel::node::https_fetch::{fetch, fetch_error, store_fetch_error};
 use kernel::node::unsealed::{StateView, UnsealedNode};
 use state::{Command, FederationCommand, rows};
-use types::limits::{BUNDLE_FETCHES_MAX, BUNDLE_REFRESH_HINT, BUNDLE_REFRESH_MAX, BUNDLE_REFRESH_MIN};
 use types::{Action, Principal, Reason, Revision, TrustDomain};
+
+use crate::limits::{BUNDLE_FETCHES_MAX, BUNDLE_REFRESH_HINT, BUNDLE_REFRESH_MAX, BUNDLE_REFRESH_MIN};
 
 /// How often to check for bundles that are due for a refresh.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);

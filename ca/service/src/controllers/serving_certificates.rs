@@ -11,9 +11,9 @@ use kernel::node::serving::{Certificate, SubjectAltNames, validity};
 use kernel::node::unsealed::UnsealedNode;
 use proto::member::v1::SignNodeSvidRequest;
 use state::{ApiTlsCommand, Command, State};
-use types::limits::{API_CERTIFICATE_TTL, SVID_BACKDATE};
 use types::{Refusal, SpkiHash};
 
+use crate::limits::{API_CERTIFICATE_TTL, SVID_BACKDATE};
 use crate::node_svid;
 
 /// How often the certificates are compared with the cluster state. The interval is short because a tainted

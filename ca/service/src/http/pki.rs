@@ -11,9 +11,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use kernel::http::{ApiConnection, HttpApi};
 use kernel::node::Node;
-use types::limits::REQUEST_TIMEOUT;
 use types::{CertificateIssuerName, Reason, Refusal, ResourceKind};
 
+use crate::limits::REQUEST_TIMEOUT;
 use crate::metrics::pki::PkiMetrics;
 use crate::{crls, ocsp};
 

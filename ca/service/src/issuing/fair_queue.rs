@@ -4,7 +4,8 @@
 use std::collections::VecDeque;
 
 use types::NamespaceName;
-use types::limits::{ISSUANCE_QUEUE_MAX, ISSUANCE_QUEUE_NAMESPACE_RATIO};
+
+use crate::limits::{ISSUANCE_QUEUE_MAX, ISSUANCE_QUEUE_NAMESPACE_RATIO};
 
 /// One queue per namespace, in the order in which they are served. None of them is empty.
 pub(super) struct FairQueue<T>(VecDeque<(NamespaceName, VecDeque<T>)>);

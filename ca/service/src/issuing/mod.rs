@@ -17,8 +17,9 @@ use fair_queue::FairQueue;
 use kernel::common::limiter::{ConcurrencyLimiter, Permit};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
-use types::limits::{ISSUANCE_QUEUE_MAX, ISSUANCE_QUEUE_PER_CALLER_MAX};
 use types::{NamespaceName, Principal, Reason, Refusal};
+
+use crate::limits::{ISSUANCE_QUEUE_MAX, ISSUANCE_QUEUE_PER_CALLER_MAX};
 
 /// Maximum number of requests per batch. A thread never waits for a batch to fill.
 const BATCH_MAX: usize = 4;

@@ -7,8 +7,9 @@ use proto::ca::v1 as wire;
 use state::{EntryBody, State, rows};
 use types::{
     AgentName, EntryName, Labels, MeshMode, NamespaceName, Posture, Principal, Refusal, SpiffeId, Time, TrustDomain,
-    limits,
 };
+
+use crate::limits;
 
 /// Maximum number of agents listed for an authority that is waiting for acknowledgments.
 const MAX_AWAITED_AGENTS: usize = 20;

@@ -11,8 +11,9 @@ use state::State;
 use state::rows::{
     Certificate, CertificateIssuer, CertificateIssuerState, CertificateIssuerVersion, CertificateProfile,
 };
-use types::limits::PROFILE_RULES_MAX;
 use types::{CertificateIssuerName, CertificateProfileName, NamespaceName, Refusal, Time};
+
+use crate::limits::PROFILE_RULES_MAX;
 
 /// Converts an issuer, without the certificate requests and chains of its versions.
 pub(crate) fn issuer_summary(

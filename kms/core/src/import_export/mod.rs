@@ -6,10 +6,10 @@
 use crypto::asymmetric::{self, KeyType, PrivateKeyComponents};
 use crypto::{LockedBytes, SecretBytes, key_wrap};
 use serde::Deserialize;
-use types::limits::WRAPPED_KEY_BYTES_MAX;
 use types::{Reason, Refusal};
 
 use crate::generate::with_new_hmac_key;
+use crate::limits::WRAPPED_KEY_BYTES_MAX;
 use crate::public_key::jose_names;
 use crate::{Algorithm, KeyMaterial, NewMaterial, Origin, Primitive, Purpose, refusals};
 

@@ -1,11 +1,11 @@
 //! What only the keys of KMIP's clients need.
 
-use types::limits::WAITING_PERIOD_DEFAULT;
 use types::{Millis, Reason, Refusal};
 
 use super::Key;
 use crate::KeySettings;
 use crate::kmip::KmipObject;
+use crate::limits::WAITING_PERIOD_DEFAULT;
 
 impl Key {
     /// Returns the key's KMIP object, unless the key is destroyed or scheduled for destruction.

@@ -6,10 +6,10 @@ mod kmip;
 mod vault;
 
 use serde::{Deserialize, Serialize};
-use types::limits::{KEY_DESCRIPTION_CHARS_MAX, KEY_VERSION_STEP, KEY_VERSIONS_MAX};
 use types::{Budget, KeyId, Labels, Millis, Reason, Refusal, Revision, Time};
 
 use crate::kmip::KmipObject;
+use crate::limits::{KEY_DESCRIPTION_CHARS_MAX, KEY_VERSION_STEP, KEY_VERSIONS_MAX};
 use crate::masking::MaskingSettings;
 use crate::rotation::PrimaryVersion;
 use crate::vault::{ROTATE_AFTER_USES, VaultSettings};

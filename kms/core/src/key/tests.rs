@@ -1,8 +1,7 @@
 //! Tests for the key lifecycle.
 
-use types::limits::{WAITING_PERIOD_DEFAULT, WAITING_PERIOD_MAX};
-
 use super::*;
+use crate::limits::{WAITING_PERIOD_DEFAULT, WAITING_PERIOD_MAX};
 use crate::{UsageLimits, VersionState};
 
 const MIN_ROTATION_PERIOD: Millis = Millis::from_secs(10);

@@ -1,9 +1,9 @@
 //! The transitions and checks of a key that only Vault's clients need.
 
-use types::limits::KEY_VERSIONS_MAX;
 use types::{Reason, Refusal};
 
 use super::{ChangeStamp, Key};
+use crate::limits::KEY_VERSIONS_MAX;
 use crate::vault::{Derivation, RANDOM_NONCES_MAX, ROTATE_AFTER_USES, VaultName, VaultSettings};
 use crate::{
     Algorithm, ImportedMaterial, KeyVersion, Origin, Primitive, RotationCause, UsagePolicy, VersionUsage,

@@ -1,11 +1,11 @@
 //! The attributes of objects, and which of them a client may set (§3).
 
 use serde::{Deserialize, Serialize};
-use types::limits::KMIP_ATTRIBUTE_BYTES_MAX;
 use types::{Reason, Refusal};
 
 use super::Tag;
 use super::ttlv::{FromItem, HEADER_BYTES, Item, Value};
+use crate::limits::KMIP_ATTRIBUTE_BYTES_MAX;
 
 /// One instance of an attribute.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -2,12 +2,12 @@
 
 use crypto::SecretBytes;
 use serde::{Deserialize, Serialize};
-use types::limits::KMIP_SECRET_BYTES_MAX;
 use types::{Reason, Refusal};
 
 use super::ttlv::Item;
 use super::{Attribute, KmipObject, Tag, attribute};
 use crate::import_export::lock_secret;
+use crate::limits::KMIP_SECRET_BYTES_MAX;
 use crate::{Algorithm, KeyMaterial, NewMaterial, Origin, Purpose};
 
 /// The value of `Cryptographic Algorithm` for AES.

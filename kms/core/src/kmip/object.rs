@@ -1,13 +1,13 @@
 //! The owner, state and attributes of an object, and how they change (§3.22 and §4).
 
 use serde::{Deserialize, Serialize};
-use types::limits::{KMIP_ATTRIBUTES_MAX, KMIP_IDENTIFIER_BYTES_MAX, KMIP_OBJECT_BYTES_MAX};
 use types::{KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, Revision, Time};
 
 use super::attribute::{self, Access, CONSTANTS};
 use super::ttlv::Value;
 use super::{Attribute, KmipMaterial, ObjectType, Tag};
 use crate::Origin;
+use crate::limits::{KMIP_ATTRIBUTES_MAX, KMIP_IDENTIFIER_BYTES_MAX, KMIP_OBJECT_BYTES_MAX};
 
 /// The start of every object's key name, and of the identifiers that the cluster generates.
 const PREFIX: &str = "kmip-";

@@ -1,6 +1,5 @@
 //! Tests of the encoding and the rules for objects. Section numbers refer to the specification of KMIP 1.4.
 
-use types::limits::{KMIP_ATTRIBUTE_BYTES_MAX, KMIP_ATTRIBUTES_MAX, KMIP_IDENTIFIER_BYTES_MAX, KMIP_SECRET_BYTES_MAX};
 use types::{KeyId, NamespaceName, Principal, Reason, Refusal, Time};
 
 use super::KmipState::{Active, Compromised, Deactivated, PreActive};
@@ -15,6 +14,7 @@ use super::ttlv::{Item, Value, structure_length};
 use super::{
     Attribute, Cipher, CipherText, KmipChange, KmipMaterial, KmipObject, Tag, key_name, new_identifier, search_term,
 };
+use crate::limits::{KMIP_ATTRIBUTE_BYTES_MAX, KMIP_ATTRIBUTES_MAX, KMIP_IDENTIFIER_BYTES_MAX, KMIP_SECRET_BYTES_MAX};
 use crate::{Algorithm, KeyMaterial, Origin};
 
 /// When the objects are created, in seconds.

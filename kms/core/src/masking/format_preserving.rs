@@ -4,9 +4,9 @@
 
 use crypto::ff1::{Direction, Ff1};
 use types::Refusal;
-use types::limits::FF1_VALUE_CHARS_MAX;
 
 use super::Template;
+use crate::limits::FF1_VALUE_CHARS_MAX;
 use crate::refusals;
 
 /// Minimum number of values that share a format (NIST SP 800-38G revision 1).

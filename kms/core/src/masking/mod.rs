@@ -12,12 +12,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use crypto::ff1::Direction;
 use crypto::{SecretBytes, mac, siv};
-use types::limits::{MASKING_TWEAK_BYTES_MAX, MASKING_VALUE_BYTES_MAX};
 use types::{Reason, Refusal};
 
 use self::format_preserving::TemplateCipher;
 pub use self::settings::MaskingSettings;
 pub use self::template::Template;
+use crate::limits::{MASKING_TWEAK_BYTES_MAX, MASKING_VALUE_BYTES_MAX};
 use crate::{KeyMaterial, Primitive, Purpose, refusals};
 
 /// Maximum length of a masked value: the AES-SIV ciphertext of the longest value, in base64url.

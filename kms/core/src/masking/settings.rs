@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 use types::Refusal;
-use types::limits::REVEAL_CHARS_MAX;
 
 use super::Template;
+use crate::limits::REVEAL_CHARS_MAX;
 use crate::{Algorithm, Primitive};
 
 /// How a key masks values. This is fixed at creation, so that a caller cannot choose what a partial view shows.

@@ -5,7 +5,8 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 use types::Refusal;
-use types::limits::{FF1_ALPHABET_CHARS_MAX, FF1_SEPARATORS_MAX, FF1_VALUE_CHARS_MAX};
+
+use crate::limits::{FF1_ALPHABET_CHARS_MAX, FF1_SEPARATORS_MAX, FF1_VALUE_CHARS_MAX};
 
 /// Maximum number of digits and letters in a national ID. 26 to this power still fits in a `u128`.
 const NATIONAL_ID_CHARS_MAX: usize = 27;

@@ -4,12 +4,12 @@
 //! the granted total.
 
 use serde::{Deserialize, Serialize};
-use types::limits::{
+use types::{Millis, Reason, Refusal, Time, named_enum};
+
+use crate::limits::{
     ROTATE_AFTER_BYTES_MIN, ROTATE_AFTER_USES_MIN, UNARY_PLAINTEXT_BYTES_MAX, USAGE_BLOCK_BYTES_MAX,
     USAGE_BLOCK_DIVISOR, USAGE_BLOCK_USES_MAX, USAGE_LIMIT_MAX,
 };
-use types::{Millis, Reason, Refusal, Time, named_enum};
-
 use crate::{Algorithm, Purpose};
 
 /// Minimum observation time before the usage rate is used for a forecast.

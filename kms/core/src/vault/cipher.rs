@@ -4,10 +4,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use crypto::aead::{self, Cipher};
 use crypto::{SecretBytes, asymmetric, kdf, mac, xchacha};
-use types::limits::VAULT_MESSAGE_BYTES_MAX;
 use types::{Reason, Refusal};
 
 use super::Derivation;
+use crate::limits::VAULT_MESSAGE_BYTES_MAX;
 use crate::{Algorithm, EncryptionContext, Key, KeyMaterial, Primitive, Purpose, refusals};
 
 /// The key of the only pair in the encryption context of a derived key. Its value is Vault's `context`, in base64.

@@ -4,10 +4,10 @@
 //! its secret (2 each), and those two values. Numbers are big-endian.
 
 use crypto::SecretBytes;
-use types::limits::{VAULT_IMPORT_BYTES_MAX, VAULT_IMPORT_VERSIONS_MAX};
 use types::{Refusal, Time};
 
 use crate::import_export::{lock_secret, unwrap_secret};
+use crate::limits::{VAULT_IMPORT_BYTES_MAX, VAULT_IMPORT_VERSIONS_MAX};
 use crate::{Algorithm, KeyFormat, KeyMaterial, NewMaterial, Origin};
 
 /// One version of a key, as Vault stores it.

@@ -9,11 +9,11 @@ mod import;
 mod tests;
 
 use serde::{Deserialize, Serialize};
-use types::limits::VAULT_NAME_BYTES_MAX;
 use types::{Refusal, Revision, named_enum};
 
 pub use self::cipher::{Binding, CONTEXT_KEY, VaultCipher, ciphertext_version, decrypt, derive_key_pair, encrypt};
 pub use self::import::{CheckedVersion, ImportedVersion, decode_versions, encode_versions, unwrap_versions};
+use crate::limits::VAULT_NAME_BYTES_MAX;
 use crate::{Algorithm, Primitive};
 
 /// The label of the keys that were imported into a mount or created in it, so that a role can cover them all. Its value

@@ -210,7 +210,7 @@ fn a_restore_does_not_block_the_versions_of_a_migration() {
         };
         assert!(import(1).is_err());
         assert_eq!(import(2).is_ok(), rotation_paused);
-        assert_eq!(key.next_version(), Ok(types::limits::KEY_VERSION_STEP));
+        assert_eq!(key.next_version(), Ok(crate::limits::KEY_VERSION_STEP));
     }
 }
 

@@ -17,11 +17,11 @@ use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::kms::v1 as wire;
 use state::{Command, KeyCommand, Reply, State};
-use types::limits::{KMIP_ATTRIBUTES_MAX, KMIP_LOCATE_ITEMS_MAX, KMIP_OBJECT_BYTES_MAX};
 use types::{Action, FrontEnd, KeyId, KeyName, Millis, NamespaceName, Principal, Reason, Refusal, ResourceKind, Time};
 
 use crate::handlers::crypto::key_material::{is_unprotected, material, require_version};
 use crate::handlers::keys::find_key;
+use crate::limits::{KMIP_ATTRIBUTES_MAX, KMIP_LOCATE_ITEMS_MAX, KMIP_OBJECT_BYTES_MAX};
 use crate::{KmsFeature, wire as kms};
 
 /// An object's key has only this version. Re-key creates another object.

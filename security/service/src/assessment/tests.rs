@@ -23,12 +23,13 @@ use types::detection::{Alert, COMPLIANCE_RULE, EvidenceSource, Severity};
 use types::{
     Action, Binding, ClusterId, EntryName, IdentityProviderName, KeyId, KeyName, Labels, MeshMode, Millis,
     NamespaceName, NodeId, OperatorName, PolicyName, Principal, Reason, Revision, Role, RuleName, Scope, SpkiHash,
-    Time, TrustDomain, limits,
+    Time, TrustDomain,
 };
 
 use super::activity::{ActivitySearch, Target, targets};
 use super::facts::{Observations, gather};
 use super::integrity::{LogVerifier, READ_BYTES_MAX};
+use crate::limits;
 
 const START: Time = Time(1_800_000_000_000);
 const NODE: NodeId = NodeId(1);

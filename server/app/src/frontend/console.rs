@@ -31,11 +31,11 @@ use kernel::pipeline::route::Route;
 use proto::access::v1::LoginOption;
 use tokio::net::TcpListener;
 use tower::ServiceExt as _;
-use types::limits::CONSOLE_FORM_BYTES_MAX;
 use types::{Action, FrontEnd, Reason, Refusal, Time};
 use zeroize::Zeroizing;
 
 use crate::features as registry;
+use crate::limits::CONSOLE_FORM_BYTES_MAX;
 
 /// Requests per second, and the burst, that one listener's logins may send to identity providers.
 const PROVIDER_RATE: (u64, u64) = (20, 50);

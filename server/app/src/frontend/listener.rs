@@ -24,7 +24,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 use transport::tls::ALPN_PINNED;
-use types::limits;
+
+use crate::limits;
 
 /// Length of the HTTP/2 connection preface (RFC 9113 §3.4). Keepalive pings start only after it has been received.
 const PREFACE_BYTES: usize = 24;

@@ -8,10 +8,10 @@ use kernel::http::HttpApi;
 use kernel::http::memory_budget::MemoryBudget;
 use kernel::node::Node;
 use tokio::net::TcpListener;
-use types::limits::WEB_CONNECTION_LIFETIME;
 
 use super::grpc::Router;
 use super::{incoming, new_gateway, plain, serve_connections};
+use crate::limits::WEB_CONNECTION_LIFETIME;
 
 const HTTP_1: &[u8] = b"http/1.1";
 

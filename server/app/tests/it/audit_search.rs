@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use audit_service::limits;
 use chancery_client::{Client, Error, ResponseStream};
 use proto::audit::v1::{Record, SearchRequest, SearchResponse, TailRequest, TailResponse};
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
 use proto::security::v1::UpdateSecuritySettingsRequest;
-use types::{Reason, limits};
+use types::Reason;
 
 use crate::key_aliases::enroll_operator;
 use crate::support::keys::get_key;

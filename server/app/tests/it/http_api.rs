@@ -96,7 +96,7 @@ async fn json_requests_pass_through_the_pipeline() {
     // JSON within its own limit, but too large once decoded.
     let large = json!({ "plaintext": "AAAA".repeat(types::limits::REQUEST_BYTES_MAX / 3 + 1) });
     assert_eq!(error(&admin.post(&format!("{KEY}:encrypt"), large).await), (413, "INVALID_ARGUMENT"));
-    let many_values = json!({ "items": vec![json!({}); types::limits::JSON_VALUES_MAX + 2] });
+    let many_values = json!({ "items": vec![json!({}); server::limits::JSON_VALUES_MAX + 2] });
     let response = admin.post(&format!("{KEY}:batchEncrypt"), many_values).await;
     assert!(field(&response, "/error/message").contains("values: split the request"), "{response:?}");
     // A large body from an unauthenticated client is rejected before it is parsed.

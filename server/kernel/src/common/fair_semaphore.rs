@@ -7,7 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::Refusal;
-use types::limits::QUEUED_CALLS_PER_TENANT_MAX;
+
+use crate::limits::QUEUED_CALLS_PER_TENANT_MAX;
 
 /// The delay suggested to a caller whose queue is full.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -14,7 +14,8 @@ use http::{HeaderMap, HeaderName};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
-use types::limits::{TRACE_QUEUE_SPANS_MAX, TRACES_REQUESTED_PER_SECOND_MAX};
+
+use crate::limits::{TRACE_QUEUE_SPANS_MAX, TRACES_REQUESTED_PER_SECOND_MAX};
 
 const TRACEPARENT: &str = "traceparent";
 static TRACEPARENT_HEADER: HeaderName = HeaderName::from_static(TRACEPARENT);

@@ -11,8 +11,8 @@ use audit_store::AuditUnavailable;
 use state::AuditLeaf;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
-use types::limits;
 
+use crate::limits;
 use crate::node::audit_logs;
 use crate::node::unsealed::UnsealedNode;
 

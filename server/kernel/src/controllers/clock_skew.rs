@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use state::{ClusterCommand, Command};
 use types::Time;
-use types::limits::CLOCK_SKEW_WARNING;
 
+use crate::limits::CLOCK_SKEW_WARNING;
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use proto::member::v1::RenewLeaseRequest;
 use state::{ClusterCommand, Command, NodeCommand};
-use types::{Reason, Refusal, limits};
+use types::{Reason, Refusal};
 
 use super::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use crate::common::clock::ClockReading;
+use crate::limits;
 use crate::node::fence::{GrantId, LeaseGrant};
 use crate::node::unsealed::{CaughtUp, UnsealedNode};
 

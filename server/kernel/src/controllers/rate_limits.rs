@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use tokio::time::{MissedTickBehavior, interval};
-use types::limits::DISK_CHECK_INTERVAL;
 
+use crate::limits::DISK_CHECK_INTERVAL;
 use crate::node::Node;
 use crate::node::rate_limits::{DiskPressure, IDLE_SWEEP_INTERVAL};
 use crate::node::unsealed::UnsealedNode;

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use audit::Tenant;
 use bytes::Bytes;
 use daemon::Source;
-use types::limits::{CALLER_BUFFER_BYTES_MAX, REQUEST_BUFFER_BYTES_MAX, UNAUTHENTICATED_BUFFER_BYTES_MAX};
 use types::{Principal, Reason, Refusal};
 
 use crate::common::shares::{Share, Shares};
+use crate::limits::{CALLER_BUFFER_BYTES_MAX, REQUEST_BUFFER_BYTES_MAX, UNAUTHENTICATED_BUFFER_BYTES_MAX};
 
 /// Estimated memory of a call apart from its message: headers and handler state.
-pub const CALL_OVERHEAD_BYTES: usize = 16 * 1_024 + types::limits::HEADER_LIST_BYTES_MAX as usize;
+pub const CALL_OVERHEAD_BYTES: usize = 16 * 1_024 + crate::limits::HEADER_LIST_BYTES_MAX as usize;
 /// A complete message up to this size reserves nothing. The limits on connections and streams bound those.
 const SMALL_MESSAGE_BYTES: usize = 16 * 1_024;
 

@@ -12,12 +12,12 @@ use futures::FutureExt as _;
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt as _;
-use types::limits::{JSON_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, UNAUTHENTICATED_JSON_BYTES_MAX};
 use types::{Reason, Refusal};
 
 pub use self::connection::ApiConnection;
 use self::error::HttpError;
 use self::memory_budget::{CALL_OVERHEAD_BYTES, KnownClient, MemoryBudget};
+use crate::limits::{JSON_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, UNAUTHENTICATED_JSON_BYTES_MAX};
 use crate::node::Node;
 use crate::pipeline::context::RequestContext;
 use crate::pipeline::mutation::{self, Mutation};

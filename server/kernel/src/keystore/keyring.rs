@@ -11,7 +11,7 @@ use crypto::{LockedSecret, Secret, SecretBytes};
 use kms::wrapping::{self, MaterialWrapContext, RootWrapContext};
 use kms::{Algorithm, KeyMaterial, KeyUnwrapError, NewMaterial, WrappedMaterial};
 use parking_lot::RwLock;
-use types::{ClusterId, NamespaceName, NodeId, Reason, Refusal, Revision, RootId, TokenId, limits};
+use types::{ClusterId, NamespaceName, NodeId, Reason, Refusal, Revision, RootId, TokenId};
 
 use crate::common::fair_semaphore::{FairSemaphore, Turn};
 use crate::keystore::hsm::Hsm;
@@ -19,6 +19,7 @@ use crate::keystore::key_cache::KeyCache;
 use crate::keystore::key_sets;
 use crate::keystore::key_sets::ClusterKeys;
 use crate::keystore::root_key::Root;
+use crate::limits;
 
 /// The keys of an unsealed node.
 pub struct Keyring {

@@ -3,7 +3,9 @@
 use crypto::kdf::{self, Prk};
 use crypto::locked::LockError;
 use crypto::{LockedSecret, Secret};
-use types::{RootId, limits};
+use types::RootId;
+
+use crate::limits;
 
 /// The epoch of the first root key.
 pub const FIRST_EPOCH: u32 = 1;

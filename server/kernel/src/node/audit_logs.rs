@@ -19,8 +19,9 @@ use proto::member::v1::{
 use state::State;
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use types::{NodeId, Reason, Refusal, ResourceKind, limits};
+use types::{NodeId, Reason, Refusal, ResourceKind};
 
+use crate::limits;
 use crate::node::audit_placement::keeps;
 use crate::node::unsealed::UnsealedNode;
 

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use audit::LogName;
 use state::State;
-use types::limits::AUDIT_HOLDERS_MIN;
 use types::{NodeId, Reason, Refusal};
 
+use crate::limits::AUDIT_HOLDERS_MIN;
 use crate::node::unsealed::UnsealedNode;
 
 /// A holder relays calls while a copy lacks more records than this, as after its promotion. It fetches fewer on demand.

@@ -2,7 +2,8 @@
 
 use config::ConnectionSettings;
 use daemon::ConnectionLimiter;
-use types::limits::{
+
+use crate::limits::{
     CONNECTION_IDLE_TIMEOUT, CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX, HTTP_IDLE_TIMEOUT, LOCAL_CONNECTIONS_MAX,
     NODE_RESERVED_FILES_MIN, PEER_CONNECTIONS_MAX,
 };
@@ -59,9 +60,8 @@ fn capacities(open_files: usize, api_max: usize) -> [usize; 4] {
 
 #[cfg(test)]
 mod tests {
-    use types::limits::NODE_OPEN_FILES_MIN;
-
     use super::*;
+    use crate::limits::NODE_OPEN_FILES_MIN;
 
     #[test]
     fn connections_never_use_reserved_file_descriptors() {

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use state::{Command, Reply};
 use tokio::time::sleep;
-use types::limits::CALL_TIMEOUT;
 use types::{Reason, Refusal};
 
 use crate::common::clock::ClockReading;
+use crate::limits::CALL_TIMEOUT;
 use crate::node::Node;
 use crate::node::unsealed::{StateView, UnsealedNode, no_leader};
 

@@ -11,9 +11,9 @@ use rustls::pki_types::CertificateDer;
 use serde_json::{Map, Value};
 use state::{Command, State};
 use transport::https::{self, GetRequest, HttpResponse};
-use types::limits::{BUNDLE_REDIRECTS_MAX, FEDERATED_BUNDLE_BYTES_MAX, FETCH_ERROR_BYTES_MAX};
 use url::{Host, Url};
 
+use crate::limits::{BUNDLE_REDIRECTS_MAX, FEDERATED_BUNDLE_BYTES_MAX, FETCH_ERROR_BYTES_MAX};
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
 

@@ -1,10 +1,10 @@
 //! The time of an unsealed node, which a wrong wall clock does not change (docs/spec/state.md §5).
 
 use state::{ClockOffset, ClockSample, ClockStatus, State, SteadyClock, SteadyTime};
-use types::limits::{CLOCK_SKEW_MAX, SIGNING_BEHIND_MAX};
 use types::{Millis, Reason, Refusal, Time};
 
 use crate::common::clock;
+use crate::limits::{CLOCK_SKEW_MAX, SIGNING_BEHIND_MAX};
 use crate::node::unsealed::UnsealedNode;
 
 impl UnsealedNode {

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use audit::Tenant;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use types::Refusal;
-use types::limits::{PROPOSAL_UNIT_BYTES, PROPOSALS_PER_TENANT_MAX};
 
 use crate::common::fair_semaphore::{FairSemaphore, Turn};
+use crate::limits::{PROPOSAL_UNIT_BYTES, PROPOSALS_PER_TENANT_MAX};
 
 /// Orders the changes that callers request. Hold each guard until the entry is applied, even if the caller cancels.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use proto::member::v1::RefreshIdentityProviderKeysRequest;
 use state::State;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use types::IdentityProviderName;
-use types::limits::PROVIDER_KEYS_WAIT;
 
+use crate::limits::PROVIDER_KEYS_WAIT;
 use crate::node::unsealed::{UnsealedNode, expiry_time};
 
 /// The providers whose keys requests are waiting for. Each token is canceled when the fetch has ended.

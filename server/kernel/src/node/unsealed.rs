@@ -18,7 +18,7 @@ use state::{Command, IdempotencyKey, Proposal, Reply, State, SteadyClock};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::interceptor::InterceptedService;
-use types::{ClusterId, NodeId, Principal, Reason, Refusal, Time, limits};
+use types::{ClusterId, NodeId, Principal, Reason, Refusal, Time};
 
 use crate::common::clock::ClockReading;
 use crate::common::locals::Locals;
@@ -26,6 +26,7 @@ use crate::common::node_file::Membership;
 use crate::common::{clock, grpc_status, trace};
 use crate::keystore::ca_keys::CaKeyStore;
 use crate::keystore::keyring::Keyring;
+use crate::limits;
 use crate::node::Node;
 use crate::node::disks::{Disk, HungDisks};
 use crate::node::fence::{GrantId, LeaseTracker};

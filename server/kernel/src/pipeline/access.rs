@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use kms::{Algorithm, RecipientPublicKey};
 use policy::{Resource, Settings};
 use state::State;
-use types::limits::{CONTEXT_PAIRS_MAX, VAULT_MESSAGE_BYTES_MAX};
 use types::{Action, KeyName, NamespaceName};
 
 use super::target::Target;
+use crate::limits::{CONTEXT_PAIRS_MAX, VAULT_MESSAGE_BYTES_MAX};
 
 /// An action on a target, with the parts of the request that policies can read.
 #[derive(Clone, Debug)]

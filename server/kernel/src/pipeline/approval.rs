@@ -8,7 +8,6 @@ use proto::cluster::v1 as wire;
 use proto::cluster::v1::CreateApprovalRequest;
 use state::{ApprovalCommand, ApprovalStep, Command, PlanCheck, PlannedCommand, Reply, RequesterKind, State};
 use types::approvals::{at_step, awaiting_signatures, is_atomic};
-use types::limits::{MESSAGE_BYTES_MAX, PLAN_STEPS_MAX};
 use types::{Action, Cause, Principal, Reason, Refusal, Revision, Role};
 
 use super::admission::admit;
@@ -21,6 +20,7 @@ use super::mutation::plan::{self, Validator, holds_role, is_privileged};
 use super::mutation::{Mutation, MutationContext, Prepared, ensure_request_id};
 use super::query::trim;
 use super::target::Target;
+use crate::limits::{MESSAGE_BYTES_MAX, PLAN_STEPS_MAX};
 use crate::node::Node;
 use crate::node::election_wait::ElectionWait;
 use crate::node::rate_limits::Cost;

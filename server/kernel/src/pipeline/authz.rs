@@ -10,7 +10,6 @@ use policy::roles::{
 use policy::{Authorizer, Context, Decision, RecordedContext, Request, login_link};
 use state::State;
 use types::action::Oversight;
-use types::limits::{POLICY_REQUEST_WORK_MAX, POLICY_TEXT_BYTES_MAX};
 use types::{Action, Authentication, CredentialKind, Principal, Reason, Refusal, Role, Scope, Time};
 
 use super::access::Access;
@@ -19,6 +18,7 @@ use super::authorization::Authorization;
 use super::denial;
 use super::policy_time::DecisionTimer;
 use super::target::Target;
+use crate::limits::{POLICY_REQUEST_WORK_MAX, POLICY_TEXT_BYTES_MAX};
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time, expiry_time};
 
 /// The policy name in audit records for a call that a fixed table allows.

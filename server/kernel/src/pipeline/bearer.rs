@@ -19,9 +19,10 @@ use http::header::AUTHORIZATION;
 use parking_lot::Mutex;
 use state::rows::IdentityProvider;
 use state::{AccessTokenKind, AwsSession, State, TokenGrant, TokenOrigin, codec};
-use types::limits::BEARER_BYTES_MAX;
 use types::{Authentication, CredentialKind, FrontEnd, Millis, Principal, Revision, SpiffeId, Time, TokenId};
 use zeroize::Zeroizing;
+
+use crate::limits::BEARER_BYTES_MAX;
 
 /// The start of every login and access token. Secret scanners can search for it.
 const TOKEN_PREFIX: &str = "chy_";

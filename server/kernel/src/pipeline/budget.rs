@@ -9,7 +9,6 @@ use audit::Detail;
 use state::rows::BudgetAccount;
 use state::{BudgetLease, Command, Reply, State, UsageCommand};
 use types::budget::Disclosure;
-use types::limits::{BUDGET_LOW_PERCENT, BUDGETS_PER_CALL_MAX, NODE_REPORT_INTERVAL, USAGE_BLOCK_DIVISOR};
 use types::{Action, Budget, Reason, Refusal};
 
 use super::authn::Caller;
@@ -19,6 +18,7 @@ pub(super) use super::budget_blocks::Reservation;
 use super::run_to_completion;
 use super::target::Target;
 use crate::common::clock::ClockReading;
+use crate::limits::{BUDGET_LOW_PERCENT, BUDGETS_PER_CALL_MAX, NODE_REPORT_INTERVAL, USAGE_BLOCK_DIVISOR};
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
 

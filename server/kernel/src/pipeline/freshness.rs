@@ -9,10 +9,10 @@ use transport::headers::{
     AGE_MS_HEADER, BACKOFF_MS_HEADER, BACKOFF_MS_MAX, CONSISTENCY_HEADER, CONSISTENCY_STALE, CREDENTIAL_EXPIRY_HEADER,
     INDEX_HEADER, TRUST_SEQUENCE_HEADER,
 };
-use types::limits::CREDENTIAL_EXPIRY_WARNING;
 use types::{Principal, Reason, Refusal, Revision};
 
 use crate::common::clock::ClockReading;
+use crate::limits::CREDENTIAL_EXPIRY_WARNING;
 use crate::node::unsealed::UnsealedNode;
 
 /// Maximum time to wait for this node to apply the index that a caller requires.
@@ -109,7 +109,6 @@ pub(crate) fn set_caller_headers(headers: &mut HeaderMap, state: &State, caller:
 
 #[cfg(test)]
 mod tests {
-
     use http::HeaderValue;
     use state::{
         AgentCommand, ClusterCommand, Command, Entry, JoinKind, JoinTokenCommand, NewCluster, NodeInfo, Proposal,
@@ -145,7 +144,7 @@ mod tests {
             info: NodeInfo { spki: SpkiHash([1; 32]), peer_address, api_address, seals: [SealKind::File].into() },
             operator: root(),
             operator_spki: SpkiHash([2; 32]),
-            operator_expires: START.after(types::limits::ENROLLMENT_TTL_MAX),
+            operator_expires: START.after(crate::limits::ENROLLMENT_TTL_MAX),
             namespace_kek_wrapped: vec![1],
             namespace_id: KeyId([0; 16]),
             version: state::VERSION_NEWEST,

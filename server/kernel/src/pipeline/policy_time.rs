@@ -6,11 +6,11 @@
 use std::time::{Duration, Instant};
 
 use audit::Tenant;
-use types::limits::POLICY_CPU_DIVISOR;
 use types::{Action, LimitValues, NamespaceName, Principal, Refusal};
 
 use super::authn::Caller;
 use super::target::Target;
+use crate::limits::POLICY_CPU_DIVISOR;
 use crate::node::Node;
 use crate::node::rate_limits::{Call, Cost, Rejection};
 use crate::node::unsealed::{StateView, UnsealedNode};

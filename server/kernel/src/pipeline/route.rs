@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use audit::{Detail, DetailValue, Text};
 pub use policy::VaultRequest;
-use types::limits::AUDIT_ROUTE_BYTES_MAX;
 
 use super::budget_blocks::BatchCharge;
+use crate::limits::AUDIT_ROUTE_BYTES_MAX;
 
 /// What separates the parts of a route.
 const SEPARATORS: [char; 4] = ['/', '?', '&', '='];

@@ -4,7 +4,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use types::{Refusal, limits};
+use types::Refusal;
+
+use crate::limits;
 
 /// Returns the requested page size, capped at the maximum. Zero selects the default.
 ///

@@ -2,11 +2,12 @@
 
 use proto::cluster::v1 as wire;
 use state::{State, rows};
-use types::{Binding, Millis, OperatorName, Principal, Refusal, limits};
+use types::{Binding, Millis, OperatorName, Principal, Refusal};
 
 use super::budget::budget;
 use super::time::{parse_duration, timestamp};
 use crate::common::etag::etag;
+use crate::limits;
 
 /// Converts an operator to wire form.
 #[must_use]

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use audit::{Frontier, Gap, GapCause, Head, LogName};
-use types::limits::{AUDIT_LOST_RANGES_MAX, AUDIT_SINK_IDLE_MAX, AUDIT_SINK_NAME_BYTES_MAX, AUDIT_SINKS_MAX};
 use types::{Action, NodeId, Reason, Refusal, ResourceKind};
 
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::keys::activity;
+use crate::limits::{AUDIT_LOST_RANGES_MAX, AUDIT_SINK_IDLE_MAX, AUDIT_SINK_NAME_BYTES_MAX, AUDIT_SINKS_MAX};
 use crate::model::{AuditCommand, AuditLog, AuditSink, CloseCause, ClosedLog, LostRange, PruneCause, Reply};
 use crate::store::State;
 

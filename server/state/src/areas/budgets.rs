@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 
 use types::budget::Disclosure;
-use types::limits::{BUDGET_PRUNE_DELAY, BUDGET_PRUNE_ROWS_MAX, USAGE_BLOCK_DIVISOR};
 use types::{Binding, Budget, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Scope, Time};
 
 use super::context::{ApplyContext, HandlerResult, refuse};
+use crate::limits::{BUDGET_PRUNE_DELAY, BUDGET_PRUNE_ROWS_MAX, USAGE_BLOCK_DIVISOR};
 use crate::model::{BudgetAccount, BudgetLease, BudgetPeriod, BudgetSource, Command, KeyCommand, Reply, RoleCommand};
 use crate::store::State;
 

@@ -1,12 +1,12 @@
 //! Validation and limit checks shared by several handlers.
 
 use kms::{Algorithm, RotationCause, WrappedMaterial};
-use types::limits::{
+use types::{Millis, NamespaceName, Principal, Reason, Refusal, SpkiHash, Time};
+
+use crate::limits::{
     DESTROYED_KEY_RETENTION, ENROLLMENT_TTL_MAX, ENTRIES_QUOTA_DEFAULT, FETCH_ERROR_BYTES_MAX, KEYS_QUOTA_DEFAULT,
     SHARE_TO_FREE_RATIO, VERSIONS_QUOTA_DEFAULT,
 };
-use types::{Millis, NamespaceName, Principal, Reason, Refusal, SpkiHash, Time};
-
 use crate::store::State;
 
 /// Tolerance added to the maximum TTL when a deadline is validated. Cluster time can lag the clock that computed the
@@ -14,7 +14,7 @@ use crate::store::State;
 pub(crate) const CLOCK_SLACK: Millis = Millis::from_secs(300);
 
 /// Maximum length of `host:port`: a DNS name, a colon and five digits.
-const ADDRESS_BYTES_MAX: usize = types::limits::DNS_NAME_BYTES_MAX + 6;
+const ADDRESS_BYTES_MAX: usize = crate::limits::DNS_NAME_BYTES_MAX + 6;
 
 /// Maximum size of a wrapped secret. A wrapped P-256 key in PKCS#8 is under 300 bytes.
 const WRAPPED_BYTES_MAX: usize = 1_024;

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use ca::federation::parse_bundle;
 use ca::keys::last_expiry;
 use ca::{Serial, TrustSource};
-use types::limits::CREDENTIAL_EXPIRY_WARNING;
 use types::{Action, Binding, Millis, NamespaceName, Time, TokenId};
 
+use crate::limits::CREDENTIAL_EXPIRY_WARNING;
 use crate::model::AccessTokenKind;
 use crate::store::State;
 

@@ -1,10 +1,10 @@
 //! Quotas on the memory that keys, registration entries and data subjects take on every node
 //! (`docs/operate/limits.md`). A namespace's other rows have small fixed limits.
 
-use types::limits::{MEMORY_QUOTA_DEFAULT_MIB, SHARE_TO_FREE_RATIO};
 use types::{NamespaceName, Reason, Refusal};
 
 use super::context::refuse;
+use crate::limits::{MEMORY_QUOTA_DEFAULT_MIB, SHARE_TO_FREE_RATIO};
 use crate::store::State;
 use crate::store::indexes::memory::SUBJECT_BYTES;
 

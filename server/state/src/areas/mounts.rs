@@ -3,15 +3,15 @@
 use std::ops::Bound;
 
 use kms::vault::VaultName;
-use types::limits::{
-    ALL_MOUNT_OPTIONS_BYTES_MAX, MOUNT_DESCRIPTION_BYTES_MAX, MOUNT_OPTIONS_BYTES_MAX, MOUNT_PATH_BYTES_MAX, MOUNTS_MAX,
-};
 use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
 use super::description::{Actor, Description, Impact, Target};
 use super::values::Values;
+use crate::limits::{
+    ALL_MOUNT_OPTIONS_BYTES_MAX, MOUNT_DESCRIPTION_BYTES_MAX, MOUNT_OPTIONS_BYTES_MAX, MOUNT_PATH_BYTES_MAX, MOUNTS_MAX,
+};
 use crate::model::{Mount, MountCommand, MountKind, MountSettings, Reply};
 use crate::store::State;
 

@@ -4,9 +4,9 @@ use std::fmt::Display;
 
 use audit::{Detail, Text};
 use types::Labels;
-use types::limits::AUDIT_TEXT_BYTES_MAX;
 
 use super::context::hex;
+use crate::limits::AUDIT_TEXT_BYTES_MAX;
 
 /// Named values, none of them secret. Unset and empty values are left out, and a resource that does not exist has none.
 #[derive(Default)]

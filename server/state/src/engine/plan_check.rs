@@ -1,11 +1,11 @@
 //! Dry-runs the steps of a plan on one copy of the state (`docs/spec/approvals.md` §2).
 
-use types::limits::DECISION_TTL;
 use types::{Action, Refusal, Revision, Time};
 
 use super::approval_check::{check_not_void, target_version};
 use crate::areas;
 use crate::areas::access::approvals::is_pending;
+use crate::limits::DECISION_TTL;
 use crate::model::{ApprovalStep, PlannedCommand, Proposal, ProtectionCommand};
 use crate::store::State;
 

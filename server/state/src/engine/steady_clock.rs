@@ -2,9 +2,9 @@
 //!
 //! It is not part of the replicated state. Each node keeps one in memory, and reports its readings.
 
-use types::limits::{CLOCK_SKEW_MAX, SIGNING_BEHIND_MAX};
 use types::{Millis, NodeId, Revision, Time};
 
+use crate::limits::{CLOCK_SKEW_MAX, SIGNING_BEHIND_MAX};
 use crate::model::{ClockOffset, ClockSample, ClockStatus, SteadyTime};
 use crate::store::State;
 

@@ -2,8 +2,9 @@
 
 use ca::Serial;
 use serde::{Deserialize, Serialize};
-use types::limits::{ACCESS_TOKEN_RETENTION, LOGIN_ROLE_TTL_MAX};
 use types::{Authentication, Millis, Principal, SpkiHash, Time, TokenId, UserId};
+
+use crate::limits::{ACCESS_TOKEN_RETENTION, LOGIN_ROLE_TTL_MAX};
 
 /// A change to logins and access tokens.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,8 +1,9 @@
 //! Readings of the nodes' clocks, and how they compare with cluster time (`docs/spec/state.md` §5).
 
 use serde::{Deserialize, Serialize};
-use types::limits::CLOCK_SKEW_MAX;
 use types::{Millis, Revision, Time};
+
+use crate::limits::CLOCK_SKEW_MAX;
 
 /// A simultaneous reading of a machine's two clocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,15 +1,15 @@
 //! The cluster as a whole: its identity, generation, version, lease duration and time.
 
 use serde::{Deserialize, Serialize};
-use types::limits::{
-    AGENTS_LIMIT_DEFAULT, BINDINGS_LIMIT_DEFAULT, CLOCK_SKEW_MAX, ENTRIES_LIMIT_DEFAULT,
-    NAMESPACE_BINDINGS_LIMIT_DEFAULT,
-};
 use types::{
     ClusterId, Generation, KeyId, Millis, NodeId, OperatorName, RequestId, Revision, SpkiHash, Time, TrustDomain,
 };
 
 use super::{ClockDisagreement, NodeInfo, QuarantineReason, SealProof};
+use crate::limits::{
+    AGENTS_LIMIT_DEFAULT, BINDINGS_LIMIT_DEFAULT, CLOCK_SKEW_MAX, ENTRIES_LIMIT_DEFAULT,
+    NAMESPACE_BINDINGS_LIMIT_DEFAULT,
+};
 
 /// The oldest cluster version whose data this build opens. Versions 1 to 7 were used only by development builds.
 pub const VERSION_OLDEST: u32 = 8;
@@ -236,7 +236,7 @@ pub struct ClusterLimits {
 }
 
 const fn default_memory() -> u32 {
-    types::limits::MEMORY_LIMIT_DEFAULT_MIB
+    crate::limits::MEMORY_LIMIT_DEFAULT_MIB
 }
 
 const fn is_default_memory(mib: &u32) -> bool {
@@ -264,7 +264,7 @@ impl Default for ClusterLimits {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            lease: types::limits::NODE_LEASE_DEFAULT,
+            lease: crate::limits::NODE_LEASE_DEFAULT,
             previous_lease: None,
             revision: Revision::NONE,
             limits: ClusterLimits::default(),

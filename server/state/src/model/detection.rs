@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use types::detection::{CANARY_RULE, Window};
-use types::limits::LEARNING_PERIOD_DEFAULT;
 use types::{IndicatorListName, KeyName, Millis, NamespaceName, Principal, Revision, RuleName, Time, WindowName};
+
+use crate::limits::LEARNING_PERIOD_DEFAULT;
 
 /// A change to the configuration of detection and response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

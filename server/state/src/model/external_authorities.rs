@@ -1,8 +1,9 @@
 //! External authorities: the roots and JWT keys of another issuer in the cluster's own trust domain.
 
 use serde::{Deserialize, Serialize};
-use types::limits::EXTERNAL_SYNC_TIMEOUT;
 use types::{Principal, Revision, Time};
+
+use crate::limits::EXTERNAL_SYNC_TIMEOUT;
 
 /// A change to the external authorities.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

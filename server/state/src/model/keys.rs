@@ -161,7 +161,7 @@ pub struct Destruction {
     pub versions: Vec<u32>,
     /// Cluster time of the destruction.
     pub at: Time,
-    /// Whether nodes must erase the material immediately instead of within [`types::limits::ERASURE_DEADLINE`].
+    /// Whether nodes must erase the material immediately instead of within [`crate::limits::ERASURE_DEADLINE`].
     pub urgent: bool,
     /// The nodes that had the wrapped material on disk.
     pub nodes: Vec<NodeId>,

@@ -100,27 +100,27 @@ pub struct NamespaceSettings {
     pub dns_suffixes: Vec<String>,
     /// Minimum delay between requesting and executing the destruction of a key.
     pub min_waiting_period: Millis,
-    /// Maximum number of keys, excluding destroyed ones. Defaults to [`types::limits::KEYS_QUOTA_DEFAULT`].
+    /// Maximum number of keys, excluding destroyed ones. Defaults to [`crate::limits::KEYS_QUOTA_DEFAULT`].
     pub keys_max: Option<u32>,
-    /// Maximum number of entries. Defaults to [`types::limits::ENTRIES_QUOTA_DEFAULT`].
+    /// Maximum number of entries. Defaults to [`crate::limits::ENTRIES_QUOTA_DEFAULT`].
     pub entries_max: Option<u32>,
     /// Selectors that workloads must match in addition to those of their entry.
     pub selectors: Vec<String>,
     /// Profiles that may not be issued in the namespace.
     pub denied_profiles: BTreeSet<Profile>,
     /// Maximum number of key versions, excluding first and destroyed ones. Defaults to
-    /// [`types::limits::VERSIONS_QUOTA_DEFAULT`].
+    /// [`crate::limits::VERSIONS_QUOTA_DEFAULT`].
     pub versions_max: Option<u32>,
     /// Rate limits that override those in the nodes' configuration. Zero means unlimited.
     pub limits: BTreeMap<Limit, u64>,
-    /// Maximum number of data subjects, excluding erased ones. Defaults to [`types::limits::SUBJECTS_QUOTA_DEFAULT`].
+    /// Maximum number of data subjects, excluding erased ones. Defaults to [`crate::limits::SUBJECTS_QUOTA_DEFAULT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subjects_max: Option<u32>,
     /// SPIFFE ID path prefixes that the namespace's entries may use in addition to `/ns/{ns}/`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub path_prefixes: Vec<String>,
     /// Maximum estimated memory of keys, entries and data subjects. Defaults to
-    /// [`types::limits::MEMORY_QUOTA_DEFAULT_MIB`].
+    /// [`crate::limits::MEMORY_QUOTA_DEFAULT_MIB`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_max_mib: Option<u32>,
     /// Whether the namespace is exempt from the rules that protect the other namespaces of its agents.
@@ -134,9 +134,9 @@ pub struct NamespaceSettings {
 impl Default for NamespaceSettings {
     fn default() -> Self {
         Self {
-            min_rotation_period: types::limits::MIN_ROTATION_PERIOD_DEFAULT,
+            min_rotation_period: crate::limits::MIN_ROTATION_PERIOD_DEFAULT,
             dns_suffixes: Vec::new(),
-            min_waiting_period: types::limits::MIN_WAITING_PERIOD_DEFAULT,
+            min_waiting_period: crate::limits::MIN_WAITING_PERIOD_DEFAULT,
             keys_max: None,
             entries_max: None,
             selectors: Vec::new(),

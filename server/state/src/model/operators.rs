@@ -24,7 +24,7 @@ pub enum OperatorCommand {
         /// The new expiry.
         expires: Time,
     },
-    /// Blocks an operator for [`types::limits::OPERATOR_SUSPENSION`].
+    /// Blocks an operator for [`crate::limits::OPERATOR_SUSPENSION`].
     Suspend {
         /// The operator.
         name: OperatorName,

@@ -31,7 +31,7 @@ pub enum UsageCommand {
         end: u64,
         /// Time of the last record in the range, by the node's clock.
         through: Time,
-        /// Activity per key version, with at most [`types::limits::USAGE_REPORT_VERSIONS_MAX`] elements.
+        /// Activity per key version, with at most [`crate::limits::USAGE_REPORT_VERSIONS_MAX`] elements.
         uses: Vec<(KeyId, u32, kms::VersionActivity)>,
     },
     /// Leases a block of a caller's plaintext budget to one node.

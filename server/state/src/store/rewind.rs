@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use types::limits::CLOCK_JUMP_DOUBT_PERIOD;
 use types::{Millis, SpkiHash, Time};
 
 use super::table::{Row, StoredKey, Table};
+use crate::limits::CLOCK_JUMP_DOUBT_PERIOD;
 use crate::model::ClockJump;
 
 /// A row, or a part of one, whose times can be corrected.

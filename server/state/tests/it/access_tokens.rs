@@ -2,11 +2,11 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use access::provider::{LoginSettings, ProviderConfig};
+use state::limits::{ACCESS_TOKEN_RETENTION, LOGIN_LINK_TTL, LOGINS_PER_USER_MAX};
 use state::{
     AccessTokenCommand, AuthorityCommand, AuthorityStep, Command, EntryCommand, IdentityProviderCommand,
     NamespaceCommand, OperatorCommand, Reply, RevocationAction, TokenGrant, TokenOrigin,
 };
-use types::limits::{ACCESS_TOKEN_RETENTION, LOGIN_LINK_TTL, LOGINS_PER_USER_MAX};
 use types::{
     Authentication, CredentialKind, EntryName, IdentityProviderName, Millis, NamespaceName, NodeId, OperatorName,
     Principal, Reason, SpkiHash, Time, TokenId,

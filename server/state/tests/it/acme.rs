@@ -4,9 +4,9 @@
 use ca::DnsName;
 use ca::acme::{AccountKey, ChallengeKind, Problem, ProblemType, challenge_token};
 use ca::pki::{CertificateName, Profile, RevocationReason};
+use state::limits::{ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX, CERTIFICATE_NAMES_MAX};
 use state::rows::{AcmeKeySettings, AcmeStatus};
 use state::{AcmeChange, AcmeCommand, AcmeFailure, CertificateProfileCommand, Proposal, Reply};
-use types::limits::{ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX, CERTIFICATE_NAMES_MAX};
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, NamespaceName, NodeId, Principal, Time};
 
 use crate::common::{Cluster, INIT_TIME, ns, proposal};

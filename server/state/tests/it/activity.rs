@@ -3,11 +3,11 @@
 
 use crate::common::{Cluster, INIT_TIME, node_report, orders, proposal, snapshot_bytes};
 use kms::{ActivityKind, KeyChange, KeySettings, RotationCause, VersionActivity, WrappedMaterial};
+use state::limits::{DESTROYED_KEY_RETENTION, WAITING_PERIOD_DEFAULT};
 use state::{
     Command, KeyCommand, NamespaceCommand, NamespaceSettings, NodeCommand, NodeReport, Reply, State, UsageCommand,
     read_snapshot,
 };
-use types::limits::{DESTROYED_KEY_RETENTION, WAITING_PERIOD_DEFAULT};
 use types::{KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, Time};
 
 const ID: KeyId = KeyId([8; 16]);

@@ -155,7 +155,7 @@ fn retried_alias_update_is_idempotent() {
 #[test]
 fn alias_limit_is_per_namespace() {
     let mut cluster = cluster_with_keys();
-    let max = types::limits::ALIASES_PER_NAMESPACE_MAX;
+    let max = state::limits::ALIASES_PER_NAMESPACE_MAX;
     for number in 0..max {
         cluster.execute(create("default", &format!("a{number}"), "blue")).expect("create alias");
     }

@@ -4,6 +4,10 @@
 use std::collections::BTreeMap;
 
 use crypto::sign::P256Signer;
+use state::limits::{
+    APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_REQUESTER_MAX, HOLDS_PER_NAMESPACE_MAX, OPERATOR_SUSPENSION,
+    OPERATOR_SUSPENSION_COOLDOWN, RAISED_RISKS_PER_PRINCIPAL_MAX, REQUEST_BYTES_MAX, ROTATION_PERIOD_MIN,
+};
 use state::rows::QuarantineReason;
 use state::{
     ApprovalCommand, ApprovalStep, ClusterCommand, Command, IdempotencyKey, JoinKind, NamespaceCommand,
@@ -11,10 +15,6 @@ use state::{
     RoleCommand, RootKeyCommand,
 };
 use types::approvals::{change_bytes, signed_bytes};
-use types::limits::{
-    APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_REQUESTER_MAX, HOLDS_PER_NAMESPACE_MAX, OPERATOR_SUSPENSION,
-    OPERATOR_SUSPENSION_COOLDOWN, RAISED_RISKS_PER_PRINCIPAL_MAX, REQUEST_BYTES_MAX, ROTATION_PERIOD_MIN,
-};
 use types::{
     Action, Binding, Millis, NamespaceName, OperatorName, Principal, Reason, Refusal, Revision, Role, Scope, SpkiHash,
     Time, TokenId,

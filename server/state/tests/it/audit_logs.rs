@@ -3,11 +3,11 @@
 
 use audit::GapCause::{Archived, Lost, NotRestored, Pruned, UnknownTail, Unsynced};
 use audit::{Frontier, GapCause, Head, LogName};
+use state::limits::{AUDIT_LOST_RANGES_MAX, AUDIT_SINK_IDLE_MAX, AUDIT_SINKS_MAX};
 use state::{
     AuditCommand, ClusterCommand, Command, NewGeneration, NodeCommand, NodeReport, Outcome, PruneCause, UsageCommand,
     read_snapshot,
 };
-use types::limits::{AUDIT_LOST_RANGES_MAX, AUDIT_SINK_IDLE_MAX, AUDIT_SINKS_MAX};
 use types::{Generation, Millis, NodeId, Principal, Reason, SpkiHash};
 
 use crate::common::{Cluster, INIT_TIME, new_generation, node_report, proposal, snapshot_bytes};

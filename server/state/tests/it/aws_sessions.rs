@@ -2,8 +2,8 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use access::provider::ProviderConfig;
+use state::limits::AWS_REVOCATIONS_MAX;
 use state::{AccessTokenCommand, AwsSession, ClusterCommand, Command, IdentityProviderCommand, TokenOrigin};
-use types::limits::AWS_REVOCATIONS_MAX;
 use types::{Authentication, IdentityProviderName, NodeId, Revision};
 
 use crate::common::{Cluster, INIT_TIME, default_ns};

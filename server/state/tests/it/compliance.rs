@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use state::limits::EXCEPTION_RETENTION;
 use state::rows::{CheckStatus, ComplianceException};
 use state::{ComplianceCommand, FindingCommand, Reply};
 use types::detection::{Alert, COMPLIANCE_RULE, EvidenceSource, Severity, Verdict};
-use types::limits::EXCEPTION_RETENTION;
 use types::{CheckName, ExceptionName, Millis, NodeId, Principal, Reason, RuleName};
 
 use crate::common::{Cluster, INIT_TIME, proposal};

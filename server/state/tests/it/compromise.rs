@@ -3,12 +3,12 @@
 
 use kms::subject::SubjectKey;
 use kms::{KeySettings, RotationCause, WrappedMaterial};
+use state::limits::{KEYS_MARKED_PER_ENTRY, PREVIOUS_KEY_SETS_MAX};
 use state::rows::{ApiRoot, CompromiseStep};
 use state::{
     ApiTlsCommand, Command, CompromiseCommand, JoinKind, JoinTokenCommand, KeyCommand, KeyReplacement, NodeCommand,
     ReplacedKey, RootKeyCommand, SubjectCommand,
 };
-use types::limits::{KEYS_MARKED_PER_ENTRY, PREVIOUS_KEY_SETS_MAX};
 use types::{KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, RootId, SpkiHash, SubjectHash, TokenId};
 
 use crate::common::{Cluster, INIT_TIME, proposal};

@@ -3,8 +3,8 @@
 
 use access::provider::{LoginSettings, ProviderConfig};
 use ca::Parent;
+use state::limits::REMAINING_ACCESS_PER_KIND_MAX;
 use state::{Command, EntryBody, EntryCommand, GroupCommand, IdentityProviderCommand, OperatorCommand, RoleCommand};
-use types::limits::REMAINING_ACCESS_PER_KIND_MAX;
 use types::{
     Binding, EntryName, GroupName, IdentityProviderName, Member, Millis, OperatorName, Principal, Role, Scope, SpkiHash,
 };

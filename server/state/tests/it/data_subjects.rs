@@ -2,13 +2,13 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use kms::subject::SubjectKey;
+use state::limits::{
+    BATCH_ITEMS_MAX, DESTROYED_KEY_RETENTION, ERASED_SUBJECT_ROWS_MIN, SUBJECTS_REMOVED_MAX, WAITING_PERIOD_DEFAULT,
+};
 use state::rows::QuarantineReason;
 use state::{
     Command, DestructionDue, HoldCommand, NamespaceCommand, NamespaceSettings, NodeCommand, Reply, State,
     SubjectCommand,
-};
-use types::limits::{
-    BATCH_ITEMS_MAX, DESTROYED_KEY_RETENTION, ERASED_SUBJECT_ROWS_MIN, SUBJECTS_REMOVED_MAX, WAITING_PERIOD_DEFAULT,
 };
 use types::{HoldName, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Revision, SubjectHash};
 

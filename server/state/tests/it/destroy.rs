@@ -7,11 +7,11 @@ use crate::common::{
 };
 use crate::membership::join;
 use kms::{RotationCause, VersionState};
+use state::limits::{DESTROYED_KEY_RETENTION, ERASURE_DELAY, VERSIONS_DESTROYED_MAX};
 use state::{
     AliasCommand, Command, ErasureStatus, KeyCommand, NamespaceCommand, NodeCommand, NodeReport, Outcome, Reply,
     RootKeyCommand, read_snapshot,
 };
-use types::limits::{DESTROYED_KEY_RETENTION, ERASURE_DELAY, VERSIONS_DESTROYED_MAX};
 use types::{AliasName, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, RootId, Time};
 
 /// Fill bytes of the wrapped key material of versions 1 and 2.

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use audit::{DetailValue, Event, Record};
+use state::limits::{INDICATORS_MAX, INDICATORS_PER_LIST_MAX, RULE_BYTES_MAX, RULES_BYTES_MAX, RULES_MAX};
 use state::rows::SecuritySettings;
 use state::{Command, DetectionCommand, FindingCommand, KeyCommand, NamespaceCommand, Outcome, Proposal};
 use types::detection::{Window, WindowKind};
-use types::limits::{INDICATORS_MAX, INDICATORS_PER_LIST_MAX, RULE_BYTES_MAX, RULES_BYTES_MAX, RULES_MAX};
 use types::{
     IndicatorListName, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, RuleName, Time, WindowName,
 };

@@ -7,13 +7,14 @@ use crate::common::{Cluster, INIT_TIME, agent, entry_body, ns, proposal, refusal
 use crate::roles::{binding, create_group, update_group};
 use ca::Parent;
 use proptest::prelude::*;
+use state::limits;
 use state::{
     AgentCommand, AttestorCommand, Command, DeliveryDiff, DeliverySnapshot, EntryBatch, EntryBody, EntryCommand,
     JoinKind, JoinTokenCommand, NamespaceCommand, NamespaceSettings, Proposal, Reply, RoleCommand,
 };
 use types::{
     AgentName, AttestorName, Binding, EntryName, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal,
-    Role, Scope, SpkiHash, Time, TokenId, limits,
+    Role, Scope, SpkiHash, Time, TokenId,
 };
 
 fn entry(namespace: &str, path: &str, dns: &[&str]) -> Command {

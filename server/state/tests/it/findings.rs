@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use state::limits::{
+    ALERT_TEXT_BYTES_MAX, CHART_UNIT_BYTES_MAX, EVIDENCE_MAX, FINDINGS_MAX, FINDINGS_PER_OWNER_MAX,
+    FINDINGS_PER_SUBJECT_MAX,
+};
 use state::rows::{Finding, SecuritySettings};
 use state::{Command, DetectionCommand, FindingCommand, FindingId, Outcome, Proposal, Reply, ResponseCommand};
 use types::detection::{
     Alert, Chart, Evidence, EvidenceSource, ItemTotal, ResponseStep, Severity, Verdict, WindowKind,
-};
-use types::limits::{
-    ALERT_TEXT_BYTES_MAX, CHART_UNIT_BYTES_MAX, EVIDENCE_MAX, FINDINGS_MAX, FINDINGS_PER_OWNER_MAX,
-    FINDINGS_PER_SUBJECT_MAX,
 };
 use types::{AgentName, Millis, NodeId, Principal, RuleName, Time, WindowName};
 

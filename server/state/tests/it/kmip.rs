@@ -3,9 +3,9 @@
 
 use kms::kmip::attribute::{ALGORITHM, DIGEST, LENGTH, NAME, OBJECT_GROUP, REVOCATION_REASON};
 use kms::kmip::{Attribute, KmipChange, KmipMaterial, KmipObject, Tag, key_name};
+use kms::limits::{KMIP_SECRET_BYTES_MAX, WAITING_PERIOD_DEFAULT};
 use kms::{Algorithm, KeyChange, KeySettings, RotationCause, WrappedMaterial};
 use state::{KeyCommand, NamespaceCommand, NamespaceSettings, Reply, read_snapshot};
-use types::limits::{KMIP_SECRET_BYTES_MAX, WAITING_PERIOD_DEFAULT};
 use types::{KeyId, KeyName, Millis, NodeId, Principal, Reason, Refusal};
 
 use crate::common::{Cluster, INIT_TIME, default_ns, proposal, refusal_reason, root, snapshot_bytes};

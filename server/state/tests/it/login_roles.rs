@@ -2,12 +2,12 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use access::provider::JwtConditions;
+use state::limits::{ACCESS_TOKEN_RETENTION, ACCESS_TOKENS_PER_PRINCIPAL_MAX};
 use state::rows::{LoginJwts, LoginMethod, LoginRoleSettings, QuarantineReason};
 use state::{
     AccessTokenCommand, EntryBody, EntryCommand, Expiry, ExpiryKind, IdentityProviderCommand, LoginRoleCommand,
     OperatorCommand, RevocationAction, State, TokenGrant, TokenOrigin,
 };
-use types::limits::{ACCESS_TOKEN_RETENTION, ACCESS_TOKENS_PER_PRINCIPAL_MAX};
 use types::{
     Authentication, EntryName, LoginRoleName, Millis, OperatorName, Principal, Reason, SpkiHash, Time, TokenId, UserId,
 };

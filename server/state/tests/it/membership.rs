@@ -2,8 +2,8 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use crate::common::{Cluster, INIT_TIME, forced_removal, join_token, node_info, node_report, proposal, refusal_reason};
+use state::limits::VOTERS_MAX;
 use state::{ClusterCommand, Command, CredentialError, JoinKind, NodeCommand, NodeReport, Reply};
-use types::limits::VOTERS_MAX;
 use types::{Millis, NodeId, Principal, Reason, Refusal, SpkiHash, TokenId};
 
 fn node_spki(number: u8) -> SpkiHash {

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use access::mesh::MeshChange;
+use state::limits::{AWS_CREDENTIALS_TTL, CLOCK_JUMP_MAX, SVID_TTL_MAX};
 use state::{
     EntryBody, EntryCommand, NamespaceCommand, NamespaceSettings, RevocationAction, RevocationCommand, RoleCommand,
 };
-use types::limits::{AWS_CREDENTIALS_TTL, CLOCK_JUMP_MAX, SVID_TTL_MAX};
 use types::{Binding, EntryName, KeyId, Millis, Principal, Reason, Role, Scope, SpiffeId};
 
 use crate::common::{Cluster, INIT_TIME, entry_body, ns};

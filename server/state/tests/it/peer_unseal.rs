@@ -2,11 +2,11 @@
 //! reported recently or has an unseal grant from an admin.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
+use state::limits::{PEER_UNSEAL_COOLDOWN, PEER_UNSEAL_GRANT_TTL, PEER_UNSEAL_WINDOW};
 use state::{
     Command, JoinKind, KeyTransfer, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome, PeerUnsealCommand,
     Proposal, Reply, RoleCommand,
 };
-use types::limits::{PEER_UNSEAL_COOLDOWN, PEER_UNSEAL_GRANT_TTL, PEER_UNSEAL_WINDOW};
 use types::{Binding, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time, TokenId};
 
 use crate::common::{Cluster, INIT_TIME, join_token, node_report, proposal};

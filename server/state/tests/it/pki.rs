@@ -6,15 +6,15 @@ use ca::pki::{
     CertificateName, Chain, IpRange, IssuerKeyType, Profile, RevocationReason, Subject, SubordinateCa, Usage,
 };
 use ca::{DnsName, Serial};
+use state::limits::{
+    CERTIFICATE_BATCH_MAX, CERTIFICATE_RETENTION, CERTIFICATE_RETENTION_MIN, CERTIFICATES_PER_NAMESPACE_MAX,
+    CRL_LIFETIME_DEFAULT, INVENTORY_BYTES_PER_NAMESPACE_MAX, PROFILE_PATTERNS_MAX, PROFILE_RULES_MAX,
+};
 use state::rows::{ApiRoot, CertificateIssuerKey, CertificateIssuerSettings, QuarantineReason};
 use state::{
     AccessTokenCommand, AgentCommand, ApiTlsCommand, CertificateCommand, CertificateIssuerCommand,
     CertificateProfileCommand, Command, EntryBody, EntryCommand, NamespaceCommand, NamespaceSettings, Reply,
     RevocationAction, SignedCertificate, State,
-};
-use types::limits::{
-    CERTIFICATE_BATCH_MAX, CERTIFICATE_RETENTION, CERTIFICATE_RETENTION_MIN, CERTIFICATES_PER_NAMESPACE_MAX,
-    CRL_LIFETIME_DEFAULT, INVENTORY_BYTES_PER_NAMESPACE_MAX, PROFILE_PATTERNS_MAX, PROFILE_RULES_MAX,
 };
 use types::{
     CertificateIssuerName, CertificateProfileName, KeyId, Millis, Principal, Reason, Revision, SpkiHash, Time,

@@ -1,13 +1,13 @@
 //! Tests of automated responses: what evidence justifies, the safeguards, and the life cycle.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
+use state::limits::{ENROLLMENT_TTL_MAX, FINDING_SOURCES_MAX, FINDINGS_PER_OWNER_MAX};
 use state::rows::SecuritySettings;
 use state::{
     AgentCommand, Command, DetectionCommand, FindingCommand, FindingId, JoinKind, JoinTokenCommand, OperatorCommand,
     Proposal, Reply, ResponseCommand, RoleCommand,
 };
 use types::detection::{Alert, EvidenceSource, ResponseStep, Severity, Verdict};
-use types::limits::{ENROLLMENT_TTL_MAX, FINDING_SOURCES_MAX, FINDINGS_PER_OWNER_MAX};
 use types::{
     Binding, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Role, RuleName, Scope, SpkiHash, TokenId,
 };

@@ -4,11 +4,11 @@
 
 use crate::common::{Cluster, INIT_TIME, default_ns, join_token, new_generation, orders, proposal, refusal_reason};
 use kms::RotationCause;
+use state::limits::{KEY_VERSION_STEP, NODE_ID_STEP};
 use state::rows::QuarantineReason;
 use state::{
     ClusterCommand, Command, JoinKind, KeyCommand, NamespaceCommand, Outcome, Proposal, Reply, RootKeyCommand, State,
 };
-use types::limits::{KEY_VERSION_STEP, NODE_ID_STEP};
 use types::{
     Generation, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, RootId, SpkiHash, Time,
     TokenId,

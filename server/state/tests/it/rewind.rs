@@ -2,6 +2,7 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use ca::AuthorityState;
+use state::limits::{ENROLLMENT_TTL_MAX, OPERATOR_SUSPENSION, WAITING_PERIOD_DEFAULT};
 use state::rows::{ComplianceException, LoginRoleSettings, NamespaceLifecycle};
 use state::{
     AccessTokenCommand, AgentCommand, AliasCommand, AuthorityCommand, AuthorityStep, ClusterCommand, Command,
@@ -9,7 +10,6 @@ use state::{
     OperatorCommand, RevocationAction, RoleCommand, TokenGrant, TokenOrigin,
 };
 use types::detection::WindowKind;
-use types::limits::{ENROLLMENT_TTL_MAX, OPERATOR_SUSPENSION, WAITING_PERIOD_DEFAULT};
 use types::{
     AliasName, Authentication, CheckName, EntryName, ExceptionName, HoldName, KeyId, LoginRoleName, Millis, NodeId,
     OperatorName, Principal, SpkiHash, Time, TokenId,

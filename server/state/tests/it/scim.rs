@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use access::mesh::MeshChange;
 use access::provider::ProviderConfig;
+use state::limits::SIGNAL_RETENTION;
 use state::{
     Command, GroupCommand, IdentityProviderCommand, RoleCommand, ScimAttribute, ScimCommand, ScimGroupChange,
     ScimUserChange, SignalCommand,
 };
-use types::limits::SIGNAL_RETENTION;
 use types::{Binding, GroupName, Member, Millis, NodeId, Principal, Reason, Refusal, Role, Scope, UserId};
 
 use crate::common::{Cluster, INIT_TIME, default_ns, proposal, refusal_reason};

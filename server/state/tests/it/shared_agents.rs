@@ -2,11 +2,11 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use ca::Parent;
+use state::limits::SHARED_AGENT_ENTRY_BYTES_MAX;
 use state::{
     AttestorCommand, Command, DeliveryDiff, EntryBody, EntryCommand, GroupCommand, JoinKind, JoinTokenCommand,
     NamespaceCommand, NamespaceSettings, RoleCommand,
 };
-use types::limits::SHARED_AGENT_ENTRY_BYTES_MAX;
 use types::{
     AttestorName, Binding, EntryName, GroupName, KeyId, Member, Millis, Principal, Reason, Role, Scope, TokenId,
 };

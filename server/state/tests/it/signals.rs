@@ -2,8 +2,8 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use access::provider::ProviderConfig;
+use state::limits::SIGNAL_RETENTION;
 use state::{Command, IdentityProviderCommand, Proposal, SecurityEvent, SignalChange, SignalCommand};
-use types::limits::SIGNAL_RETENTION;
 use types::{
     Authentication, CredentialKind, IdentityProviderName, Millis, NodeId, Principal, Reason, Refusal, RiskLevel,
     Signals, Time,

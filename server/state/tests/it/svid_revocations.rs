@@ -3,8 +3,8 @@
 
 use ca::RevocationTarget;
 use state::RevocationAction::{Quarantine, ReleaseQuarantine, Revoke};
+use state::limits::{REVOCATION_REASON_BYTES_MAX, REVOCATIONS_PER_NAMESPACE_MAX, SVID_TTL_MAX};
 use state::{AgentCommand, JoinKind, RevocationAction, RevocationCommand};
-use types::limits::{REVOCATION_REASON_BYTES_MAX, REVOCATIONS_PER_NAMESPACE_MAX, SVID_TTL_MAX};
 use types::{Millis, Principal, Reason, SpiffeId, SpkiHash, TokenId};
 
 use crate::approvals::ApprovalFixture;

@@ -3,6 +3,7 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use ca::Parent;
+use ca::limits;
 use kms::{Algorithm, KeySettings, RotationCause, WrappedMaterial};
 use proptest::prelude::*;
 use state::{
@@ -12,7 +13,7 @@ use state::{
 };
 use types::{
     AliasName, Binding, EntryName, KeyId, KeyName, Labels, Millis, NamespaceName, Preconditions, Principal, Reason,
-    Refusal, Role, Scope, SubjectHash, Time, limits,
+    Refusal, Role, Scope, SubjectHash, Time,
 };
 
 use crate::common::{Cluster, edge, entry_body, ns, proposal, refusal_reason, root};

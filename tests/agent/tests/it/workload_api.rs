@@ -413,7 +413,7 @@ async fn p74_oldest_entry_keeps_duplicate_hint() {
 #[tokio::test]
 async fn identity_limit_keeps_oldest_entries() {
     let cluster = Cluster::new();
-    let max = types::limits::IDENTITIES_PER_PROCESS_MAX as u64;
+    let max = agent::limits::IDENTITIES_PER_PROCESS_MAX as u64;
     for created in 0..=max {
         cluster.register(&format!("n{created}"), &[own_uid()], created, "");
     }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use access::mesh::MeshChange;
 use agent::Backoff;
+use agent::limits::{CALL_TIMEOUT, MESH_HEARTBEAT_TIMEOUT};
 use agent::upstream::{heartbeat_timeout, mesh_request};
 use chancery_client::api::request_id;
 use chancery_client::trust::TrustCache;
@@ -25,7 +26,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use transport::tls::Identity;
-use types::limits::{CALL_TIMEOUT, MESH_HEARTBEAT_TIMEOUT};
 use types::{Scope, SpkiHash};
 
 use crate::BoxError;

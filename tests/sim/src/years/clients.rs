@@ -2,14 +2,14 @@
 
 use ca::{RevocationTarget, Serial};
 use kms::{Algorithm, KeySettings, WrappedMaterial};
+use state::limits::{
+    APPROVAL_TTL, CLOCK_JUMP_MAX, CREDENTIAL_EXPIRY_WARNING, ENROLLMENT_TTL_MAX, JOIN_TOKEN_TTL_DEFAULT, SVID_TTL_MAX,
+    WAITING_PERIOD_DEFAULT,
+};
 use state::rows::{LoginMethod, LoginRoleSettings};
 use state::{
     AccessTokenCommand, AgentCommand, ExpiryKind, JoinKind, JoinTokenCommand, KeyCommand, LoginRoleCommand,
     OperatorCommand, RevocationAction, RevocationCommand, State, TokenGrant, TokenOrigin,
-};
-use types::limits::{
-    APPROVAL_TTL, CLOCK_JUMP_MAX, CREDENTIAL_EXPIRY_WARNING, ENROLLMENT_TTL_MAX, JOIN_TOKEN_TTL_DEFAULT, SVID_TTL_MAX,
-    WAITING_PERIOD_DEFAULT,
 };
 use types::{
     AgentName, Authentication, KeyId, KeyName, LoginRoleName, Millis, NamespaceName, NodeId, OperatorName, Principal,

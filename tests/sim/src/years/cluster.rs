@@ -3,11 +3,11 @@
 use ca::{AuthorityState, Serial};
 use crypto::sign::P256Signer;
 use kms::WrappedMaterial;
+use state::limits::{AUTHORITY_LIFETIME, IDEMPOTENCY_RETENTION, NODE_REPORT_INTERVAL, SVID_BACKDATE};
 use state::{
     AgentCommand, AuthorityCommand, AuthorityStep, ClockSample, ClockStatus, ClusterCommand, Command, DestructionDue,
     Entry, IdempotencyKey, KeyCommand, NodeCommand, NodeReport, Proposal, State, SteadyClock,
 };
-use types::limits::{AUTHORITY_LIFETIME, IDEMPOTENCY_RETENTION, NODE_REPORT_INTERVAL, SVID_BACKDATE};
 use types::{Millis, NodeId, Principal, Reason, Refusal, RequestId, Time};
 
 use super::rows::{self, Rows};

@@ -8,8 +8,8 @@ mod clients;
 mod cluster;
 mod rows;
 
+use state::limits::{CLOCK_JUMP_DOUBT_PERIOD, CLOCK_JUMP_MAX, CLOCK_STEP_INTERVAL_MIN, SVID_TTL_DEFAULT};
 use state::{ClockOffset, ClusterCommand};
-use types::limits::{CLOCK_JUMP_DOUBT_PERIOD, CLOCK_JUMP_MAX, CLOCK_STEP_INTERVAL_MIN, SVID_TTL_DEFAULT};
 use types::{Millis, NodeId, Principal, Time};
 
 use self::clients::{Clients, daily_key_versions};

@@ -8,10 +8,10 @@ use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::access::v1 as wire;
 use state::{Command, PostureCommand, State};
-use types::limits::{POSTURE_CHANGE_INTERVAL_MIN, POSTURE_REFRESH_INTERVAL_MIN};
 use types::{Millis, Posture, PostureReport, Refusal};
 
 use crate::AccessFeature;
+use crate::limits::{POSTURE_CHANGE_INTERVAL_MIN, POSTURE_REFRESH_INTERVAL_MIN};
 
 impl Mutation<AccessFeature> for wire::ReportPostureRequest {
     request_fields!();

@@ -12,11 +12,11 @@ use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query::{Consistency, Query, QueryContext, trim};
 use kernel::pipeline::target::Target;
 use proto::access::v1 as wire;
-use types::limits::{TRAFFIC_METHOD_BYTES_MAX, TRAFFIC_RECORDS_MAX, TRAFFIC_TEXT_BYTES_MAX};
 use types::{Action, AgentName, MeshMode, Millis, NamespaceName, Reason, Refusal, Scope, SpiffeId, UserId};
 
 use super::mesh_entries;
 use crate::AccessFeature;
+use crate::limits::{TRAFFIC_METHOD_BYTES_MAX, TRAFFIC_RECORDS_MAX, TRAFFIC_TEXT_BYTES_MAX};
 use crate::mesh_agents::{MeshAgents, MeshEntry};
 use crate::metrics::AccessMetrics;
 

@@ -18,11 +18,11 @@ use parking_lot::Mutex;
 use proto::access::v1 as wire;
 use proto::rpc::ServerStreaming;
 use state::{DeliveryDiff, MeshFeed, MeshSnapshot};
-use types::limits::WATCH_PART_BYTES;
 use types::{AgentName, Millis, NamespaceName, Refusal, Revision};
 
 use super::mesh_entries;
 use crate::AccessFeature;
+use crate::limits::WATCH_PART_BYTES;
 use crate::mesh_agents::MeshAgents;
 use crate::metrics::AccessMetrics;
 

@@ -6,7 +6,8 @@ use kernel::wire::page;
 use prost::Message as _;
 use proto::access::v1 as wire;
 use types::Refusal;
-use types::limits::ACCESS_PAGE_TIME_MAX;
+
+use crate::limits::ACCESS_PAGE_TIME_MAX;
 
 /// The size of the results after which a page ends.
 const BYTES_MAX: usize = 1_024 * 1_024;

@@ -4,8 +4,9 @@ use scim_v2::filter::{AttrExp, AttrPath, CompValue, CompareOp, Filter, ValFilter
 use state::{ScimAttribute, State};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use types::limits::SCIM_FILTER_BYTES_MAX;
 use types::{IdentityProviderName, Millis, Refusal, Time};
+
+use crate::limits::SCIM_FILTER_BYTES_MAX;
 
 /// A SCIM resource type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -14,11 +14,11 @@ use kernel::wire::page;
 use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
 use state::{Command, Reply, ScimAttribute, ScimCommand, ScimGroupChange, ScimUserChange, State};
-use types::limits::{LIST_PAGE_BYTES, SCIM_USERS_MAX, USER_NAME_BYTES_MAX};
 use types::{IdentityProviderName, Reason, Refusal, RequestId, ResourceKind};
 
 use self::filter::{Kind, ScimFilter};
 use crate::AccessFeature;
+use crate::limits::{LIST_PAGE_BYTES, SCIM_USERS_MAX, USER_NAME_BYTES_MAX};
 
 /// The parent that lists the users or groups of every provider (AIP-159).
 const ALL_PROVIDERS: &str = "identityProviders/-";

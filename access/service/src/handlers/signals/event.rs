@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 use state::{SecurityEvent, SignalChange};
-use types::limits::{SECURITY_EVENT_SUBJECTS_MAX, USER_NAME_BYTES_MAX};
 use types::{IdentityProviderName, Millis, Principal, Refusal, RiskLevel, Signals, Time};
+
+use crate::limits::{SECURITY_EVENT_SUBJECTS_MAX, USER_NAME_BYTES_MAX};
 
 const TYPE_PREFIX: &str = "https://schemas.openid.net/secevent/";
 const SESSION_REVOKED: &str = "caep/event-type/session-revoked";

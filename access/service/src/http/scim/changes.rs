@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use scim_v2::filter::{CompareOp, PatchPath};
 use serde_json::Value;
-use types::limits::SCIM_FILTER_BYTES_MAX;
 
 use super::error::ScimError;
 use super::{field, normalize};
 use crate::handlers::scim::filter::{Attribute, Kind, ScimFilter};
+use crate::limits::SCIM_FILTER_BYTES_MAX;
 
 /// The net effect of a request. `None` keeps an attribute, and empty text removes it.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]

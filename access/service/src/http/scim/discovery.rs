@@ -2,10 +2,10 @@
 //! not it exists, so they need no authentication.
 
 use serde_json::{Value, json};
-use types::limits::PAGE_SIZE_MAX;
 
 use super::resource;
 use super::resource::{GROUP_SCHEMA, USER_SCHEMA};
+use crate::limits::PAGE_SIZE_MAX;
 
 /// Returns the document at `path`.
 pub(super) fn document(base_url: &str, path: &[&str]) -> Option<Value> {

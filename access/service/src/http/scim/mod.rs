@@ -25,13 +25,13 @@ use kernel::pipeline::route::Route;
 use percent_encoding::percent_decode_str;
 use proto::access::v1 as wire;
 use serde_json::Value;
-use types::limits::{REQUEST_TIMEOUT, SCIM_USERS_MAX};
 use types::{FrontEnd, IdentityProviderName, Principal, Reason, Refusal};
 
 use self::changes::{Changes, Parsed};
 use self::error::ScimError;
 use self::query::Parameters;
 use crate::handlers::scim::filter::Kind;
+use crate::limits::{REQUEST_TIMEOUT, SCIM_USERS_MAX};
 
 const SCIM_JSON: &str = "application/scim+json";
 

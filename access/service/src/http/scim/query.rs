@@ -1,10 +1,10 @@
 //! The parameters that select, page and shorten resources (RFC 7644 §3.4.2 and §3.9).
 
 use serde_json::{Map, Value};
-use types::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, SCIM_ATTRIBUTES_MAX};
 
 use super::error::ScimError;
 use super::{field, normalize};
+use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, SCIM_ATTRIBUTES_MAX};
 
 /// The parameters of a query string or of a search request.
 #[derive(Debug)]

@@ -17,11 +17,11 @@ use kernel::wire::{page, time};
 use proto::ca::v1 as wire;
 use state::rows::{AcmeKey, AcmeKeySettings};
 use state::{AcmeCommand, Command, Reply, State};
-use types::limits::{ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_DEFAULT};
 use types::{AcmeAccountId, AcmeKeyId, NamespaceName, Refusal, ResourceKind};
 
 use super::{certificate_settings, derive_id, key_secret, resources};
 use crate::CaFeature;
+use crate::limits::{ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_DEFAULT};
 
 impl Mutation<CaFeature> for wire::CreateAcmeKeyRequest {
     request_fields!(dry);

@@ -19,10 +19,11 @@ use kernel::wire::page;
 use proto::ca::v1 as wire;
 use proto::rpc::ServerStreaming;
 use state::{AgentCommand, Command, Reply, State};
-use types::{AgentName, Reason, Refusal, ResourceKind, limits};
+use types::{AgentName, Reason, Refusal, ResourceKind};
 
 use crate::CaFeature;
 use crate::connected_agents::ConnectedAgents;
+use crate::limits;
 use crate::wire::identity as ca;
 
 pub(super) fn agent_response(state: &State, name: &AgentName) -> Result<wire::Agent, Refusal> {

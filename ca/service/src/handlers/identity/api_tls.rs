@@ -9,10 +9,10 @@ use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::rows::ApiRoot;
 use state::{ApiTlsCommand, Command, Reply, State};
-use types::limits::API_NAMES_MAX;
 use types::{Reason, Refusal, SpkiHash};
 
 use crate::CaFeature;
+use crate::limits::API_NAMES_MAX;
 
 impl Query<CaFeature> for wire::GetApiTlsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ApiTls, Detail), Refusal> {

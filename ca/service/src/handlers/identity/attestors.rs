@@ -19,10 +19,11 @@ use kernel::wire::time::{duration, parse_duration, timestamp};
 use proto::ca::v1 as wire;
 use proto::ca::v1::attestor;
 use state::{AttestorCommand, Command, Reply, State, rows};
-use types::{AttestorName, Reason, Refusal, ResourceKind, Time, limits};
+use types::{AttestorName, Reason, Refusal, ResourceKind, Time};
 
 use super::agents::agent_response;
 use super::token_review;
+use crate::limits;
 use crate::{CaFeature, connected_agents};
 
 fn to_wire(state: &State, name: &AttestorName, row: &rows::Attestor) -> wire::Attestor {

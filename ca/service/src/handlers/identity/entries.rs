@@ -17,10 +17,10 @@ use policy::Settings;
 use proto::ca::v1 as wire;
 use proto::rpc::ServerStreaming;
 use state::{Command, EntryBody, EntryCommand, Reply, State};
-use types::limits::{DNS_NAME_BYTES_MAX, DNS_NAMES_MAX};
 use types::{EntryName, NamespaceName, Refusal, ResourceKind};
 
 use crate::CaFeature;
+use crate::limits::{DNS_NAME_BYTES_MAX, DNS_NAMES_MAX};
 use crate::wire::identity as ca;
 
 /// Returns the named entry, or `NotFound`.
@@ -206,7 +206,7 @@ fn watch_message(
     let mut bytes = 0_usize;
     let mut last = None;
     for (name, entry) in changes {
-        if bytes >= types::limits::WATCH_PART_BYTES {
+        if bytes >= crate::limits::WATCH_PART_BYTES {
             message.has_more = true;
             break;
         }

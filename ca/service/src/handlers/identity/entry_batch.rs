@@ -11,9 +11,10 @@ use kernel::request_fields;
 use prost::Message as _;
 use proto::ca::v1 as wire;
 use state::{Command, EntryBatch, EntryCommand, Reply, State};
-use types::{Action, EntryName, Reason, Refusal, limits};
+use types::{Action, EntryName, Reason, Refusal};
 
 use crate::CaFeature;
+use crate::limits;
 
 /// Bytes that field names add to a stored change. They do not count toward the batch limit, which clients apply to the
 /// protobuf encoding.

@@ -24,7 +24,6 @@ use kernel::pipeline::target::Target;
 use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::State;
-use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX};
 use types::path_prefixes::is_under;
 use types::{
     AgentName, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, ResourceKind, Revision, SpkiHash,
@@ -33,6 +32,7 @@ use types::{
 
 use crate::CaFeature;
 use crate::issuing::Signers;
+use crate::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX};
 
 /// Audit record fields that hold a JWT's audiences. There are enough for the maximum number and length.
 const AUDIENCE_AUDIT_FIELDS: [&str; (AUDIENCES_MAX * (AUDIENCE_BYTES_MAX + 1)).div_ceil(AUDIT_TEXT_BYTES_MAX)] = [
@@ -136,7 +136,7 @@ impl Query<CaFeature> for wire::IssueJwtSvidRequest {
 
     fn cost(&self) -> Cost {
         let bytes: usize = self.audience.iter().map(|audience| audience.len().min(AUDIENCE_BYTES_MAX)).sum();
-        Cost { audience_bytes: bytes.saturating_sub(types::limits::AUDIENCE_FREE_BYTES) as u64, ..Cost::default() }
+        Cost { audience_bytes: bytes.saturating_sub(crate::limits::AUDIENCE_FREE_BYTES) as u64, ..Cost::default() }
     }
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {

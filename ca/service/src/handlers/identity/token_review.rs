@@ -3,8 +3,9 @@
 use ca::attest::KubernetesTokens;
 use config::KubernetesConfig;
 use transport::https::{self, GetRequest};
-use types::limits::TOKEN_REVIEW_BYTES_MAX;
 use zeroize::Zeroizing;
+
+use crate::limits::TOKEN_REVIEW_BYTES_MAX;
 
 /// Creates a TokenReview for `token`, and returns the response for [`KubernetesTokens::check_review`].
 ///

@@ -2,7 +2,8 @@
 
 use prost::Message as _;
 use proto::ca::v1 as wire;
-use types::limits;
+
+use crate::limits;
 
 /// Splits an update of any size into messages of about `WATCH_PART_BYTES` each.
 #[derive(Default)]

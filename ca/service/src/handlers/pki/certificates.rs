@@ -20,11 +20,11 @@ use kernel::wire::page;
 use kernel::wire::time::parse_duration;
 use proto::ca::v1 as wire;
 use state::{CertificateCommand, Command, Page, Reply, SignedCertificate, State};
-use types::limits::CERTIFICATE_FILE_BYTES_MAX;
 use types::{NamespaceName, Reason, Refusal, ResourceKind, Time};
 
 use super::{prepare_command, prepared_command};
 use crate::CaFeature;
+use crate::limits::CERTIFICATE_FILE_BYTES_MAX;
 use crate::wire::pki::certificate_summary;
 
 impl Mutation<CaFeature> for wire::RevokeCertificateRequest {

@@ -26,7 +26,6 @@ use kernel::wire::time::{parse_duration, timestamp};
 use proto::ca::v1 as wire;
 use state::rows::CertificateProfile;
 use state::{CertificateCommand, Command, Reply, SignedCertificate, State};
-use types::limits::{AUDIT_TEXT_BYTES_MAX, CERTIFICATE_FILE_BYTES_MAX, CERTIFICATE_NAMES_MAX, RSA_GENERATION_COST};
 use types::{
     Action, AgentName, CertificateProfileName, Millis, NamespaceName, Principal, Reason, Refusal, ResourceKind, Time,
 };
@@ -37,6 +36,7 @@ use super::issuer_versions::validate_chain;
 use crate::CaFeature;
 use crate::handlers::identity::svid::recheck_before_signing;
 use crate::issuing::Signers;
+use crate::limits::{AUDIT_TEXT_BYTES_MAX, CERTIFICATE_FILE_BYTES_MAX, CERTIFICATE_NAMES_MAX, RSA_GENERATION_COST};
 
 /// Audit record fields that hold the names of a certificate that is not stored, at up to 255 bytes each.
 const NAME_AUDIT_FIELDS: [&str; (CERTIFICATE_NAMES_MAX * 256).div_ceil(AUDIT_TEXT_BYTES_MAX)] =

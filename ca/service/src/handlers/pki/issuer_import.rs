@@ -14,11 +14,11 @@ use kms::{KeyFormat, KeyMaterial};
 use proto::ca::v1 as wire;
 use proto::kms::v1::{KeyFormat as WireFormat, WrappedKey};
 use state::{CertificateIssuerCommand, Command, State};
-use types::limits::CHAIN_CANDIDATES_MAX;
 use types::{Refusal, ResourceKind};
 
 use super::CommandBuilder;
 use super::issuers::{parse_settings, required};
+use crate::limits::CHAIN_CANDIDATES_MAX;
 use crate::wire::pki::{parse_issuer_key_type, parse_path_length};
 
 /// Returns the function that unwraps the key, verifies the chain and the CRL, and builds the command.

@@ -25,12 +25,12 @@ use state::rows::{
     CertificateIssuerVersion,
 };
 use state::{CertificateIssuerCommand, Command, PlanCheck, Proposal, Reply, State};
-use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_ROOT_TTL_DEFAULT, RSA_GENERATION_COST};
 use types::{Action, CertificateIssuerName, Millis, Reason, Refusal, SpkiHash, Time};
 
 use super::issuers::{describe, find, parse_settings, required, target};
 use super::{issuer_import, prepare_command, prepared_command};
 use crate::CaFeature;
+use crate::limits::{CHAIN_CANDIDATES_MAX, ISSUER_ROOT_TTL_DEFAULT, RSA_GENERATION_COST};
 use crate::wire::pki::{parse_issuer_key_type, parse_path_length};
 
 impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {

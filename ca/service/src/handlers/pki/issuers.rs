@@ -15,9 +15,9 @@ use proto::ca::v1 as wire;
 use proto::rpc::ServerStreaming;
 use state::rows::{CertificateIssuer, CertificateIssuerSettings};
 use state::{CertificateIssuerCommand, Command, Reply, State};
-use types::limits::CRL_LIFETIME_DEFAULT;
 use types::{CertificateIssuerName, Millis, Reason, Refusal, ResourceKind};
 
+use crate::limits::CRL_LIFETIME_DEFAULT;
 use crate::wire::pki::{issuer_summary, issuer_with_chains};
 use crate::{CaFeature, crls};
 

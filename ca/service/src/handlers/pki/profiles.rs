@@ -14,10 +14,10 @@ use kernel::wire::page;
 use proto::ca::v1 as wire;
 use state::rows::CertificateIssuerState;
 use state::{CertificateProfileCommand, Command, Reply, State};
-use types::limits::PROFILE_RULES_MAX;
 use types::{CertificateProfileName, Refusal, ResourceKind};
 
 use crate::CaFeature;
+use crate::limits::PROFILE_RULES_MAX;
 use crate::wire::pki;
 
 impl Mutation<CaFeature> for wire::SetCertificateProfileRequest {

@@ -24,11 +24,11 @@ use kernel::pipeline::context::RequestContext;
 use kernel::pipeline::mutation::generate_request_id;
 use kernel::pipeline::route::Route;
 use proto::ca::v1::AcmeResponse;
-use types::limits::REQUEST_TIMEOUT;
 use types::{FrontEnd, Reason, Refusal};
 
 use self::documents::Urls;
 use crate::handlers::acme::dispatch;
+use crate::limits::REQUEST_TIMEOUT;
 use crate::metrics::acme::AcmeMetrics;
 
 const REPLAY_NONCE: HeaderName = HeaderName::from_static("replay-nonce");

@@ -9,9 +9,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ca::acme::ProblemType;
 use parking_lot::Mutex;
-use types::limits::ACME_NONCE_TTL;
 use types::{Refusal, Time};
 use uuid::Uuid;
+
+use crate::limits::ACME_NONCE_TTL;
 
 /// How many used nonces a node remembers. Beyond that, the oldest nonces expire early.
 const USED_MAX: usize = 100_000;

@@ -12,10 +12,11 @@ use kernel::pipeline::query::QueryContext;
 use proto::kms::v1 as wire;
 use transport::batch::ItemResult;
 use transport::checksums::Checksummed;
-use types::{Action, Reason, Refusal, limits};
+use types::{Action, Reason, Refusal};
 
 use super::key_usage::required_purpose;
 use crate::handlers::keys::find_key;
+use crate::limits;
 
 /// How long a batch runs before it yields to other tasks.
 const YIELD_INTERVAL: Duration = Duration::from_micros(200);
@@ -163,7 +164,7 @@ macro_rules! batch {
     ) => {
         impl Query<$crate::KmsFeature> for wire::$request {
             fn trim(&mut self) {
-                kernel::pipeline::query::trim(&mut self.items, types::limits::BATCH_ITEMS_MAX);
+                kernel::pipeline::query::trim(&mut self.items, crate::limits::BATCH_ITEMS_MAX);
             }
 
             fn cost(&self) -> kernel::node::rate_limits::Cost {

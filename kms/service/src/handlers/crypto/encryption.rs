@@ -16,7 +16,7 @@ use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
 use transport::checksums::Checksummed;
-use types::{Action, FrontEnd, KeyName, NamespaceName, Reason, Refusal, limits};
+use types::{Action, FrontEnd, KeyName, NamespaceName, Reason, Refusal};
 
 use super::batch_items::{
     BatchOutput, ItemOutput, ItemResults, PseudonymFields, batch, check_batch, map_items, verify_checksums,
@@ -26,6 +26,7 @@ use super::key_usage::{KeyUse, consume_per_item, reauthorize};
 use super::recipient::Recipient;
 use super::signing::{check_version_exists, is_key_or_version_missing, run_key_operation};
 use crate::handlers::keys::find_key;
+use crate::limits;
 use crate::{KmsFeature, wire as kms};
 
 /// An encryption context before validation.

@@ -11,7 +11,6 @@ use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query::{Query, QueryContext, trim};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
-use types::limits::{AUDIT_TEXT_BYTES_MAX, BATCH_BYTES_MAX, MASKING_VALUES_MAX};
 use types::{Action, Reason, Refusal, ResourceKind};
 use zeroize::Zeroizing;
 
@@ -19,6 +18,7 @@ use super::batch_items::{ItemResults, item_error, map_items};
 use super::key_material::{is_key_missing, material, may_be_lagging, may_expose, require_version, usable_version};
 use super::key_usage::{KeyUse, consume_per_item};
 use crate::handlers::keys::find_key;
+use crate::limits::{AUDIT_TEXT_BYTES_MAX, BATCH_BYTES_MAX, MASKING_VALUES_MAX};
 use crate::{KmsFeature, wire as kms};
 
 /// Every result of the redacted view.

@@ -8,9 +8,10 @@ use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
 use transport::checksums::Checksummed;
-use types::{Refusal, ResourceKind, limits};
+use types::{Refusal, ResourceKind};
 
 use crate::KmsFeature;
+use crate::limits;
 
 impl Query<KmsFeature> for wire::GenerateRandomRequest {
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {

@@ -15,7 +15,6 @@ use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
 use transport::checksums::Checksummed;
-use types::limits::VAULT_MESSAGE_BYTES_MAX;
 use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::batch_items::{
@@ -27,6 +26,7 @@ use super::key_material::{
 use super::key_usage::{KeyUse, consume_per_item, reauthorize};
 use super::recipient::Recipient;
 use crate::handlers::keys::find_key;
+use crate::limits::VAULT_MESSAGE_BYTES_MAX;
 use crate::{KmsFeature, quota, wire as kms};
 
 /// The data to sign or verify: a message or its digest.

@@ -30,13 +30,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use transport::checksums::Checksummed;
-use types::{Action, KeyName, NamespaceName, Reason, Refusal, limits};
+use types::{Action, KeyName, NamespaceName, Reason, Refusal};
 
 use super::encryption::{
     AssociatedData, ContextPseudonyms, ciphertext_key_name, ciphertext_target, is_version_missing,
 };
 use super::key_material::{MaterialCache, is_key_missing, material, require_version};
 use super::key_usage::{KeyUse, consume_exact, reauthorize};
+use crate::limits;
 use crate::{KmsFeature, wire as kms};
 
 /// Encrypts or decrypts the data of a stream.

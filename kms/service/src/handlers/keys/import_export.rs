@@ -25,7 +25,6 @@ use kernel::request_fields;
 use proto::kms::v1 as wire;
 use state::{ApprovalCommand, Command, KeyCommand, Reply, State};
 use types::approvals::change_bytes;
-use types::limits::VAULT_IMPORT_BYTES_MAX;
 use types::{Action, KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, ResourceKind, Revision};
 
 use super::{
@@ -35,6 +34,7 @@ use crate::handlers::crypto::key_material::{material_in, require_version, usable
 use crate::handlers::crypto::key_usage::reauthorize;
 use crate::handlers::crypto::signing::{check_version_exists, is_key_or_version_missing, run_key_operation};
 use crate::key_generation::next_version_command;
+use crate::limits::VAULT_IMPORT_BYTES_MAX;
 use crate::{KmsFeature, wire as kms};
 
 impl Mutation<KmsFeature> for wire::ImportKeyRequest {

@@ -272,7 +272,7 @@ fn naming_access(key: &Target, vault_name: &str) -> Option<Access> {
 /// Returns what the rate limits charge for generating material for `algorithm`, if any is generated.
 fn generation_cost(algorithm: Option<::kms::Algorithm>) -> Cost {
     let is_rsa = algorithm.is_some_and(::kms::Algorithm::is_slow_to_generate);
-    Cost { rsa_operations: if is_rsa { types::limits::RSA_GENERATION_COST } else { 0 }, ..Cost::default() }
+    Cost { rsa_operations: if is_rsa { crate::limits::RSA_GENERATION_COST } else { 0 }, ..Cost::default() }
 }
 
 /// Converts a `KeyCommand::AddVersion` into one that adds a pre-active version.

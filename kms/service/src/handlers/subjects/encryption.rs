@@ -19,7 +19,6 @@ use prost::Message as _;
 use proto::kms::v1 as wire;
 use state::rows::Subject;
 use state::{Command, Entry, MaterialId, State, SubjectCommand};
-use types::limits::BATCH_ITEMS_MAX;
 use types::{Reason, Refusal, SubjectHash};
 
 use super::keys::SubjectKeys;
@@ -28,6 +27,7 @@ use crate::KmsFeature;
 use crate::handlers::crypto::batch_items::{ItemResults, check_batch_size, item_error, map_items};
 use crate::handlers::crypto::encryption::{AssociatedData, ContextPseudonyms};
 use crate::handlers::crypto::recipient::Recipient;
+use crate::limits::BATCH_ITEMS_MAX;
 
 /// A valid input item.
 struct Item<T> {

@@ -13,12 +13,12 @@ use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::kms::v1 as wire;
 use state::{Command, Reply, State, SubjectCommand};
-use types::limits::{BATCH_ITEMS_MAX, SUBJECTS_QUOTA_DEFAULT};
 use types::{NamespaceName, Refusal, ResourceKind, SubjectHash};
 
 use super::keys::SubjectKeys;
 use super::{SubjectFormatter, check_item_count, namespace_target, parse_subject_in};
 use crate::KmsFeature;
+use crate::limits::{BATCH_ITEMS_MAX, SUBJECTS_QUOTA_DEFAULT};
 
 impl Query<KmsFeature> for wire::LookupSubjectsRequest {
     fn trim(&mut self) {

@@ -16,8 +16,9 @@ use kernel::wire::time::timestamp;
 use proto::kms::v1 as wire;
 use state::State;
 use state::rows::{Subject, SubjectState};
-use types::limits::{BATCH_ITEMS_MAX, HOLDS_PER_NAMESPACE_MAX};
 use types::{HoldName, NamespaceName, Reason, Refusal, SubjectHash};
+
+use crate::limits::{BATCH_ITEMS_MAX, HOLDS_PER_NAMESPACE_MAX};
 
 /// Maximum number of holds that a `Subject` message names.
 const HOLDS_SHOWN_MAX: usize = 10;

@@ -14,11 +14,11 @@ use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
 use state::rows::SubjectState;
 use state::{ErasureReceipt, ErasureStatus};
-use types::limits::PAGE_SIZE_MAX;
 use types::{Action, Millis, NodeId, Reason, Refusal, ResourceKind, Time};
 
 use super::keys::SubjectKeys;
 use crate::KmsFeature;
+use crate::limits::PAGE_SIZE_MAX;
 
 /// How long before the key's creation the search for backups starts, because nodes' clocks differ from cluster time.
 const CLOCK_MARGIN: Millis = Millis::from_hours(1);

@@ -5,8 +5,9 @@
 
 use detect::Config;
 use state::State;
-use types::limits::CANARY_SKEW;
 use types::{Millis, Time};
+
+use crate::limits::CANARY_SKEW;
 
 /// How long later calls wait for a node that has not committed its earlier ones.
 const SILENT_NODE_WAIT: Millis = Millis::from_secs(3);

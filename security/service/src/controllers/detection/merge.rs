@@ -6,10 +6,10 @@ use audit::{Gap, LogName};
 use audit_store::{AuditStore, ReadError};
 use state::State;
 use state::rows::CloseCause;
-use types::limits::AUDIT_BLOCK_RECORDS;
 use types::{Millis, Time};
 
 use super::leaf;
+use crate::limits::AUDIT_BLOCK_RECORDS;
 
 /// Leaf bytes per read. This bounds the size of a batch, and so the time between two checks of the state.
 const READ_BYTES: usize = 256 * 1_024;

@@ -12,12 +12,12 @@ use kernel::wire::time::{parse_duration, timestamp};
 use proto::compliance::v1 as wire;
 use state::rows::{Authored, ComplianceException};
 use state::{Command, ComplianceCommand, Reply, State};
-use types::limits::EXCEPTION_DURATION_MAX;
 use types::{CheckName, ExceptionName, Millis, Refusal, ResourceKind};
 
 use super::status::find_check;
 use crate::SecurityFeature;
 use crate::handlers::security::detection::page_by_name;
+use crate::limits::EXCEPTION_DURATION_MAX;
 
 impl Mutation<SecurityFeature> for wire::CreateExceptionRequest {
     request_fields!(dry);

@@ -19,13 +19,13 @@ use proto::rpc::ServerStreaming;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use types::limits::COMPLIANCE_REPORT_IDLE_TIMEOUT;
 use types::{Action, NodeId, Reason, Refusal};
 
 use super::inventory;
 use super::status::find_framework;
 use crate::SecurityFeature;
 use crate::assessment::assess;
+use crate::limits::COMPLIANCE_REPORT_IDLE_TIMEOUT;
 
 /// Maximum number of chunks buffered for a slow client.
 const MAX_BUFFERED_CHUNKS: usize = 4;
@@ -142,8 +142,8 @@ impl Default for RunningReports {
     fn default() -> Self {
         Self(ConcurrencyLimiter::new(
             "compliance reports",
-            types::limits::COMPLIANCE_REPORTS_MAX,
-            types::limits::COMPLIANCE_REPORTS_PER_CALLER_MAX,
+            crate::limits::COMPLIANCE_REPORTS_MAX,
+            crate::limits::COMPLIANCE_REPORTS_PER_CALLER_MAX,
         ))
     }
 }

@@ -13,11 +13,11 @@ use kernel::wire::budget::budget;
 use kernel::wire::time::{duration, timestamp};
 use proto::security::v1 as wire;
 use state::rows::BudgetSource;
-use types::limits::{BUDGET_PERIOD_MIN, BUDGET_USAGE_ROWS_MAX, USAGE_LIMIT_MAX};
 use types::{Action, Budget, Millis, NodeId, Refusal, ResourceKind};
 
 use crate::SecurityFeature;
 use crate::detection::lookups::Lookups;
+use crate::limits::{BUDGET_PERIOD_MIN, BUDGET_USAGE_ROWS_MAX, USAGE_LIMIT_MAX};
 
 /// A suggestion is this many times the peak. A caller's period can span two of the detector's, which doubles the peak,
 /// and other nodes can hold part of the budget.

@@ -9,9 +9,10 @@ use state::rows::Finding;
 use state::{FindingId, State};
 use types::credential::CredentialType::{self, Certificate, FixedToken, Key, Login, SecretId, Svid, Token};
 use types::detection::{EvidenceSource, ItemTotal};
-use types::limits::INCIDENT_QUIET_PERIOD;
 use types::shell::shell_quote;
 use types::{NamespaceName, Principal, Time};
+
+use crate::limits::INCIDENT_QUIET_PERIOD;
 
 /// Returns, for each finding that the reader may see, the first finding of its incident.
 pub(super) fn first_findings(state: &State, reader: Option<&NamespaceName>) -> BTreeMap<FindingId, FindingId> {

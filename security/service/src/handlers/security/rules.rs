@@ -19,11 +19,11 @@ use parking_lot::Mutex;
 use proto::security::v1 as wire;
 use state::rows::Authored;
 use state::{Command, DetectionCommand, Reply, State};
-use types::limits::{RULE_BYTES_MAX, RULES_MAX};
 use types::{Reason, Refusal, ResourceKind, RuleName};
 
 use super::detection::page_by_name;
 use crate::SecurityFeature;
+use crate::limits::{RULE_BYTES_MAX, RULES_MAX};
 
 /// Validation results by rule name and the hash of the text.
 type Validations = BTreeMap<(RuleName, [u8; 32]), Result<RuleInfo, RuleError>>;

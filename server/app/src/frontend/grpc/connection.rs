@@ -25,12 +25,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
-use types::limits::{HEADER_LIST_BYTES_MAX, RAPID_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
 
 use super::Router;
 use super::idle::{IdleAction, IdleTimer};
 use super::poll_until_idle::poll_until_idle;
 use crate::frontend::listener::wait_to_close;
+use crate::limits::{HEADER_LIST_BYTES_MAX, RAPID_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
 
 /// Idle time after which a keepalive ping is sent.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);

@@ -23,11 +23,11 @@ use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Status};
 use tracing::Instrument as _;
 use tracing::instrument::Instrumented;
-use types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT, STREAMS_PER_CONNECTION_MAX};
 
 use super::connection::{INLINE_TIME_MAX, serve};
 use super::inline::{INLINE_BYTES_MAX, InlineHandler};
 use super::{Method, MethodKind, Router};
+use crate::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT, STREAMS_PER_CONNECTION_MAX};
 
 const INLINE: &str = "test.Service/Inline";
 const SPAWNED: &str = "test.Service/Spawned";

@@ -1,11 +1,11 @@
 //! Fuzzing entry point for the request parsing that happens before tonic.
 
 use http::{HeaderMap, HeaderValue};
-use types::limits::REQUEST_TIMEOUT;
 
 use super::inline::single_message;
 use super::request_buffer::{BufferUntil, PREFIX_BYTES, is_ready_to_dispatch};
 use super::request_timeout;
+use crate::limits::REQUEST_TIMEOUT;
 
 /// Parses a `grpc-timeout` header and a request body.
 ///

@@ -5,7 +5,8 @@ use std::task::Context;
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
-use types::limits::CONNECTION_IDLE_TIMEOUT;
+
+use crate::limits::CONNECTION_IDLE_TIMEOUT;
 
 /// How long a client has to close its connection after GOAWAY.
 const GOAWAY_GRACE_PERIOD: Duration = Duration::from_secs(10);

@@ -20,9 +20,9 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tracing::instrument::Instrumented;
-use types::limits::MESSAGE_BYTES_MAX;
 
 use super::request_buffer::PREFIX_BYTES;
+use crate::limits::MESSAGE_BYTES_MAX;
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// Maximum size of a request on the fast path, for any method.

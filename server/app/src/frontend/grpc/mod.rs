@@ -38,7 +38,6 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::{Service, ServiceExt as _};
-use types::limits::{PUBLIC_REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
 use types::{FrontEnd, Principal, Reason};
 
 use self::health::Health;
@@ -46,6 +45,7 @@ use self::inline::InlineHandler;
 use self::operation::GrpcOperation;
 use self::request_buffer::{BufferUntil, BufferedBody};
 use crate::features::operations;
+use crate::limits::{PUBLIC_REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
 
 /// Memory reserved per unauthenticated stream for responses that the client does not read.
 const OPEN_STREAM_BYTES: usize = 1_024 * 1_024;

@@ -19,12 +19,12 @@ use tonic::server::Grpc;
 use tonic::{Code, Request, Status, Streaming};
 use tower::service_fn;
 use tracing::instrument::Instrumented;
-use types::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use types::{FrontEnd, Reason, Refusal};
 
 use super::inline::{self, InlineHandler};
 use super::keep_until_sent;
 use super::request_buffer::BufferedBody;
+use crate::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 
 /// An operation bound to a node and a port.
 #[derive(Clone)]

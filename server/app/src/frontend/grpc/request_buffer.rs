@@ -14,7 +14,8 @@ use hyper::body::{Body, Frame, Incoming};
 use kernel::common::grpc_status::status;
 use kernel::http::memory_budget::{CALL_OVERHEAD_BYTES, KnownClient, MemoryBudget, Reservation};
 use tonic::Status;
-use types::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
+
+use crate::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 
 /// Length of the prefix of each message: a compression flag and a length (gRPC over HTTP/2, "Length-Prefixed-Message").
 pub(crate) const PREFIX_BYTES: usize = 5;

@@ -14,9 +14,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use kernel::node::drain::Drain;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tower::ServiceExt as _;
-use types::limits::CONNECTION_IDLE_TIMEOUT;
 
 use crate::frontend::listener::wait_to_close;
+use crate::limits::CONNECTION_IDLE_TIMEOUT;
 
 /// Limits the size of a request's headers, and the memory of an idle connection.
 const BUFFER_BYTES_MAX: usize = 64 * 1_024;

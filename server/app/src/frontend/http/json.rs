@@ -4,10 +4,10 @@
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions, Value};
 use serde::Deserializer;
-use types::limits::JSON_VALUES_MAX;
 use types::{Reason, Refusal};
 
 use super::route::Route;
+use crate::limits::JSON_VALUES_MAX;
 
 /// Builds the encoded request message from the JSON body, the path fields and the query string.
 ///

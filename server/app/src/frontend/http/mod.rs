@@ -28,12 +28,12 @@ use kernel::node::Node;
 use kernel::pipeline::authn::Credentials;
 use kernel::pipeline::context::RequestContext;
 use kernel::pipeline::{self, refused_request};
-use types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
 use types::{FrontEnd, Reason, Refusal};
 
 pub(super) use self::connection::serve_http1;
 use self::route::{Route, split_verb};
 use crate::features::{FEATURES, operations};
+use crate::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
 
 /// The JSON routes of all operations.
 struct JsonApi {

@@ -17,16 +17,16 @@ use daemon::keyed_limiter::SourceLimiter;
 use daemon::rate_limit::RateLimiter;
 use parking_lot::RwLock;
 use types::action::ActionKind;
-use types::limits::{
-    ADMIN_AUDIT_RESERVE_BYTES, BATCH_ITEMS_PER_CALL, DISK_CRITICAL_BYTES, DISK_TENANT_STOP_BYTES,
-    UNKNOWN_CALLER_READS_PER_SECOND,
-};
 use types::{Action, LimitValues, NamespaceName, Principal, Reason, Refusal};
 
 pub(crate) use self::account::IDLE_SWEEP_INTERVAL;
 use self::account::{Account, Accounts, Excess, StreamPermit};
 use self::rejections::RejectionCounter;
 use self::token_reviews::TokenReviewLimiter;
+use crate::limits::{
+    ADMIN_AUDIT_RESERVE_BYTES, BATCH_ITEMS_PER_CALL, DISK_CRITICAL_BYTES, DISK_TENANT_STOP_BYTES,
+    UNKNOWN_CALLER_READS_PER_SECOND,
+};
 
 /// The delay suggested to a tenant whose share of the audit log allows no records at all.
 const NO_SHARE_RETRY_DELAY: Duration = Duration::from_secs(10);

@@ -11,7 +11,8 @@ use daemon::Source;
 use daemon::rate_limit::RateLimiter;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use types::limits::TOKEN_REVIEWS_PER_SECOND;
+
+use crate::limits::TOKEN_REVIEWS_PER_SECOND;
 
 /// The time in which a source's bucket regains one review.
 const REFILL_INTERVAL: Duration = Duration::from_secs(10);

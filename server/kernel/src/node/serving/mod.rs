@@ -17,11 +17,11 @@ use rustls::sign::CertifiedKey;
 use state::State;
 use transport::Address;
 use transport::tls::{ALPN_PINNED, Identity};
-use types::limits::SVID_BACKDATE;
 use types::{Cause, Millis, NodeId, Reason, Refusal, SpkiHash, Time};
 
 use crate::common::errors::internal;
 use crate::common::health_metrics::Expiry;
+use crate::limits::SVID_BACKDATE;
 
 /// A published CA becomes active well within this time unless it is waiting for agents.
 const CA_ACTIVATION_TIME_MAX: Millis = Millis::from_secs(10);

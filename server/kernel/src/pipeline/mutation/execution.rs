@@ -10,13 +10,14 @@ use audit::Detail;
 use state::IdempotencyKey;
 use tonic::Request;
 use types::approvals::change_bytes;
-use types::{Action, Reason, Refusal, RequestId, limits};
+use types::{Action, Reason, Refusal, RequestId};
 
 use super::ensure_request_id;
 use super::erased::AnyMutation;
 use super::stages::{Admitted, Outcome, authorize_mutation, estimated_record_bytes, propose_with_retries};
 use crate::common::grpc_status::refusal;
 use crate::common::trace;
+use crate::limits;
 use crate::node::Node;
 use crate::node::disks::Disk;
 use crate::node::election_wait::ElectionWait;

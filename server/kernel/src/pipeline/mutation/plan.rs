@@ -11,13 +11,13 @@ use futures::future::OptionFuture;
 use proto::cluster::v1 as wire;
 use state::{ApprovalStep, PlanCheck, PlannedCommand, Proposal, RequestOrigin, State};
 use types::approvals::at_step;
-use types::limits::{DECISION_TTL, PLAN_ERRORS_MAX, PLAN_STEPS_MAX};
 use types::{Action, Preconditions, Refusal, RequestId, Revision, Role};
 
 use super::erased::AnyMutation;
 use super::stages::authorize_mutation;
 use super::{MutationContext, generate_request_id};
 use crate::common::fair_semaphore::FairSemaphore;
+use crate::limits::{DECISION_TTL, PLAN_ERRORS_MAX, PLAN_STEPS_MAX};
 use crate::node::Node;
 use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};

@@ -16,13 +16,14 @@ use state::rows::IdempotencyRecord;
 use state::{
     ApprovalCommand, Command, Durability, Entry as LogEntry, IdempotencyKey, Proposal, ProtectionCommand, Reply, State,
 };
-use types::{Principal, Reason, Refusal, Revision, limits};
+use types::{Principal, Reason, Refusal, Revision};
 
 use super::erased::AnyMutation;
 use super::plan::{Validator, is_deployer, is_privileged};
 use super::turns::Turns;
 use super::{MutationContext, Prepared};
 use crate::common::trace;
+use crate::limits;
 use crate::node::Node;
 use crate::node::fence::FenceTerm;
 use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};

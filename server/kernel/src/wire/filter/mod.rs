@@ -12,8 +12,9 @@ use state::Page;
 use syntax::{Comparison, Expression, Operator};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use types::limits::{FILTER_SCAN_MAX, LIST_PAGE_BYTES};
 use types::{Reason, Refusal};
+
+use crate::limits::{FILTER_SCAN_MAX, LIST_PAGE_BYTES};
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 

@@ -1,7 +1,8 @@
 //! Parses the filter language (`docs/spec/filter.md`) into a syntax tree. Fields and values are not interpreted here.
 
 use types::Refusal;
-use types::limits::{FILTER_BYTES_MAX, FILTER_COMPARISONS_MAX, FILTER_DEPTH_MAX};
+
+use crate::limits::{FILTER_BYTES_MAX, FILTER_COMPARISONS_MAX, FILTER_DEPTH_MAX};
 
 /// A Boolean expression over comparisons of type `T`.
 #[derive(Clone, PartialEq, Eq, Debug)]

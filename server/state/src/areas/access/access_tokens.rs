@@ -4,12 +4,6 @@
 //! A created token is checked against its origin on every use, so revoking a key or an SVID needs no change here.
 
 use ca::{AuthorityState, Serial};
-use types::limits::{
-    ACCESS_TOKEN_RETENTION, ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX,
-    ACCESS_TOKENS_PER_TENANT_MAX, CLIENT_CERTIFICATE_TTL_MAX, LOGIN_LINK_TTL, LOGIN_ROLE_TTL_MAX,
-    LOGIN_SECRETS_PER_ROLE_MAX, LOGIN_TTL_MAX, LOGINS_PER_USER_MAX, RENEWABLE_TOKENS_MAX, SCIM_TOKEN_TTL_MAX,
-    SCIM_TOKENS_PER_PROVIDER_MAX,
-};
 use types::{
     Action, Authentication, Millis, Principal, Reason, Refusal, ResourceKind, Revision, SpiffeId, Time, TokenId,
 };
@@ -19,6 +13,12 @@ use super::{aws_sessions, signals};
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::limits::{
+    ACCESS_TOKEN_RETENTION, ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX,
+    ACCESS_TOKENS_PER_TENANT_MAX, CLIENT_CERTIFICATE_TTL_MAX, LOGIN_LINK_TTL, LOGIN_ROLE_TTL_MAX,
+    LOGIN_SECRETS_PER_ROLE_MAX, LOGIN_TTL_MAX, LOGINS_PER_USER_MAX, RENEWABLE_TOKENS_MAX, SCIM_TOKEN_TTL_MAX,
+    SCIM_TOKENS_PER_PROVIDER_MAX,
+};
 use crate::model::{
     AccessToken, AccessTokenCommand, AccessTokenKind, LoginLink, Renewal, Reply, TokenGrant, TokenOrigin,
 };

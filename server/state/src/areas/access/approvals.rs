@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use types::approvals::{
     RESET_NOTE, awaiting_signatures, change_bytes, is_atomic, plan_bytes, reset_bytes, signed_bytes,
 };
-use types::limits::{
-    APPROVAL_BYTES_MAX, APPROVAL_BYTES_PER_REQUESTER_MAX, APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_REQUESTER_MAX,
-    PLAN_BYTES_MAX, PLAN_STEP_OVERHEAD_BYTES, PLAN_STEPS_MAX, REQUEST_BYTES_MAX,
-};
 use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind, Revision, Time};
 
 use super::join_tokens;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::limits::{
+    APPROVAL_BYTES_MAX, APPROVAL_BYTES_PER_REQUESTER_MAX, APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_REQUESTER_MAX,
+    PLAN_BYTES_MAX, PLAN_STEP_OVERHEAD_BYTES, PLAN_STEPS_MAX, REQUEST_BYTES_MAX,
+};
 use crate::model::{
     ApprovalCommand, ApprovalRules, ApprovalStep, JoinKind, PendingChange, Reply, RequesterKind, Signature,
 };

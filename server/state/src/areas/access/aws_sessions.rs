@@ -4,10 +4,10 @@
 //! credentials that were created before it are rejected.
 
 use serde::{Deserialize, Serialize};
-use types::limits::AWS_REVOCATIONS_MAX;
 use types::{Authentication, IdentityProviderName, NamespaceName, Principal, Revision, Time};
 
 use crate::areas::context::ApplyContext;
+use crate::limits::AWS_REVOCATIONS_MAX;
 use crate::model::TokenOrigin;
 use crate::store::State;
 

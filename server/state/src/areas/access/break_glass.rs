@@ -6,12 +6,12 @@
 //! clear it. Users and members of groups cannot remove a mark, because the server lets only break-glass admins create
 //! or change a break-glass admin.
 
-use types::limits::{OPERATORS_MAX, RECOVERY_APPROVAL_WAIVER, RECOVERY_RESERVE};
 use types::{Binding, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::ApprovalContext;
+use crate::limits::{OPERATORS_MAX, RECOVERY_APPROVAL_WAIVER, RECOVERY_RESERVE};
 use crate::model::{Effect, Operator, Recovery, Reply, RoleGrant, SealProof};
 use crate::store::State;
 

@@ -5,9 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use types::limits::{
-    GROUP_DESCRIPTION_BYTES_MAX, GROUP_MEMBER_BYTES_MAX, GROUP_MEMBERS_MAX, GROUP_MEMBERSHIPS_MAX, GROUPS_MAX,
-};
 use types::{
     Action, Binding, Cause, GroupName, IdentityProviderName, Member, Principal, Reason, Refusal, ResourceKind, Role,
 };
@@ -17,6 +14,9 @@ use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::{
+    GROUP_DESCRIPTION_BYTES_MAX, GROUP_MEMBER_BYTES_MAX, GROUP_MEMBERS_MAX, GROUP_MEMBERSHIPS_MAX, GROUPS_MAX,
+};
 use crate::model::{Group, GroupCommand, Reply};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;

@@ -2,7 +2,6 @@
 
 use access::provider::{ProviderConfig, keys_missing_from, select_provider, unverified_issuer};
 use ca::attest::TokenIssuer;
-use types::limits::IDENTITY_PROVIDERS_MAX;
 use types::{Action, CredentialKind, IdentityProviderName, Member, Principal, Reason, Refusal, ResourceKind, Revision};
 
 use super::{access_tokens, aws_sessions, groups, login_roles, roles, scim, signals};
@@ -10,6 +9,7 @@ use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::IDENTITY_PROVIDERS_MAX;
 use crate::model::{IdentityProvider, IdentityProviderCommand, Reply, TokenGrant, TokenOrigin};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;

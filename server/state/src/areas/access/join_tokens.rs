@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use types::limits::{JOIN_TOKEN_TTL_MAX, JOIN_TOKENS_MAX};
 use types::{
     Action, AgentName, Binding, NamespaceName, Principal, Reason, Refusal, ResourceKind, Role, Scope, Time, TokenId,
 };
@@ -12,6 +11,7 @@ use super::roles;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::limits::{JOIN_TOKEN_TTL_MAX, JOIN_TOKENS_MAX};
 use crate::model::{JoinKind, JoinTokenCommand, Reply, Token};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;

@@ -3,7 +3,6 @@
 
 use std::net::IpAddr;
 
-use types::limits::{LOGIN_ROLE_LIST_ITEMS_MAX, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_ROLES_MAX};
 use types::{
     Action, IdentityProviderName, LoginRoleName, Millis, Principal, Reason, Refusal, ResourceKind, SpiffeId, TokenId,
 };
@@ -13,6 +12,7 @@ use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::{LOGIN_ROLE_LIST_ITEMS_MAX, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_ROLES_MAX};
 use crate::model::{LoginRole, LoginRoleCommand, LoginRoleSettings, Reply, TokenGrant};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;

@@ -1,7 +1,6 @@
 //! Enrolls, renews, suspends and revokes operators. An operator is a person or automation, identified by the hash of
 //! its public key and enrolled for at most a year.
 
-use types::limits::{OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN, OPERATORS_MAX};
 use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
 use super::join_tokens;
@@ -11,6 +10,7 @@ use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, ApprovalContext, Description, Impact, Target};
 use crate::areas::seal::peer_unseal;
 use crate::areas::values::Values;
+use crate::limits::{OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN, OPERATORS_MAX};
 use crate::model::{Operator, OperatorCommand, Reply};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;

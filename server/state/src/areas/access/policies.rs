@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::limits::{
-    AUDIT_TEXT_BYTES_MAX, NAMESPACE_POLICIES_BYTES_MAX, NAMESPACE_POLICIES_MAX, POLICY_BYTES_MAX, POLICY_SET_BYTES_MAX,
-    POLICY_SET_FILES_MAX,
-};
 use types::{Action, NamespaceName, PolicyName, Reason, Refusal, ResourceKind, Scope};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::limits::{
+    AUDIT_TEXT_BYTES_MAX, NAMESPACE_POLICIES_BYTES_MAX, NAMESPACE_POLICIES_MAX, POLICY_BYTES_MAX, POLICY_SET_BYTES_MAX,
+    POLICY_SET_FILES_MAX,
+};
 use crate::model::{PolicyCommand, PolicyDocument, PolicySet, Reply};
 use crate::store::State;
 

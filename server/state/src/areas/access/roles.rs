@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use types::budget::Disclosure;
-use types::limits::{BINDING_LABELS_MAX, BINDING_TTL_MAX};
 use types::{
     Action, Binding, Budget, GroupName, KeyName, Member, NamespaceName, OperatorName, Principal, Reason, Refusal,
     ResourceKind, Role, Scope, Time,
@@ -20,6 +19,7 @@ use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::seal::peer_unseal;
 use crate::areas::values::Values;
 use crate::areas::{budgets, checks};
+use crate::limits::{BINDING_LABELS_MAX, BINDING_TTL_MAX};
 use crate::model::{Reply, RoleCommand, RoleGrant};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;

@@ -7,15 +7,15 @@
 
 use std::collections::BTreeSet;
 
-use types::limits::{
-    SCIM_GROUPS_MAX, SCIM_GROUPS_PER_USER_MAX, SCIM_MEMBERSHIPS_MAX, SCIM_USERS_MAX, USER_NAME_BYTES_MAX,
-};
 use types::{Action, IdentityProviderName, Member, Reason, Refusal, ResourceKind, Signals, UserId};
 
 use super::{groups, signals};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::{
+    SCIM_GROUPS_MAX, SCIM_GROUPS_PER_USER_MAX, SCIM_MEMBERSHIPS_MAX, SCIM_USERS_MAX, USER_NAME_BYTES_MAX,
+};
 use crate::model::{Reply, ScimAttribute, ScimCommand, ScimGroup, ScimGroupChange, ScimUser, ScimUserChange};
 use crate::store::State;
 

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use types::limits::{RAISED_RISKS_PER_PRINCIPAL_MAX, SECURITY_EVENT_SKEW_MAX, SIGNAL_RETENTION, SIGNAL_ROWS_MAX};
 use types::{
     Action, Authentication, IdentityProviderName, Member, Millis, Principal, Reason, Refusal, ResourceKind, Revision,
     RiskLevel, Time,
@@ -15,6 +14,7 @@ use super::access_tokens;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::{RAISED_RISKS_PER_PRINCIPAL_MAX, SECURITY_EVENT_SKEW_MAX, SIGNAL_RETENTION, SIGNAL_ROWS_MAX};
 use crate::model::{Reply, SecurityEvent, SignalChange, SignalCommand, Signals};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;

@@ -1,13 +1,13 @@
 //! Creates, changes and deactivates ACME accounts.
 
 use ca::acme::{AccountKey, Binding, Problem, ProblemType};
-use types::limits::{ACME_ACCOUNTS_MAX, ACME_ACCOUNTS_PER_NAMESPACE_MAX};
 use types::{
     AcmeAccountId, AcmeKeyId, AcmeOrderId, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind, Time,
 };
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::pki::shares::ClusterUse;
+use crate::limits::{ACME_ACCOUNTS_MAX, ACME_ACCOUNTS_PER_NAMESPACE_MAX};
 use crate::model::{AcmeAccount, AcmeAccountStatus, AcmeKey, Reply};
 use crate::queries::page::{Page, page};
 use crate::store::State;

@@ -2,10 +2,10 @@
 //!
 //! Finding them reads whole tables, so the leader looks only every few minutes.
 
-use types::limits::{ACME_ACCOUNT_IDLE_MAX, ACME_ORDER_TTL, ACME_RETENTION};
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, NamespaceName, Reason};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::limits::{ACME_ACCOUNT_IDLE_MAX, ACME_ORDER_TTL, ACME_RETENTION};
 use crate::model::{AcmeAccount, AcmeAccountStatus, AcmeKey, AcmeOrder, Reply};
 use crate::store::State;
 

@@ -1,15 +1,15 @@
 //! Creates, lists and deletes the keys for external account binding.
 
-use types::limits::{
-    ACME_ACCOUNTS_PER_NAMESPACE_MAX, ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_MAX, ACME_KEYS_MAX,
-    ACME_KEYS_PER_NAMESPACE_MAX,
-};
 use types::{AcmeKeyId, NamespaceName, Reason, Refusal, ResourceKind};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::pki::shares::ClusterUse;
 use crate::areas::values::Values;
+use crate::limits::{
+    ACME_ACCOUNTS_PER_NAMESPACE_MAX, ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_MAX, ACME_KEYS_MAX,
+    ACME_KEYS_PER_NAMESPACE_MAX,
+};
 use crate::model::{AcmeKey, AcmeKeySettings, Reply};
 use crate::queries::page::{Page, page};
 use crate::store::State;

@@ -3,10 +3,6 @@
 use ca::Serial;
 use ca::acme::{ChallengeKind, ProblemType, challenge_token};
 use ca::pki::{CertificateName, RevocationReason};
-use types::limits::{
-    ACME_AUTHORIZATIONS_MAX, ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX, ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX,
-    ACME_FAILURE_CHARS_MAX, ACME_ORDER_TTL,
-};
 use types::{
     AcmeAccountId, AcmeOrderId, Cause, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind, Time,
 };
@@ -14,6 +10,10 @@ use types::{
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::pki::{certificates, shares};
 use crate::areas::values::Values;
+use crate::limits::{
+    ACME_AUTHORIZATIONS_MAX, ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX, ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX,
+    ACME_FAILURE_CHARS_MAX, ACME_ORDER_TTL,
+};
 use crate::model::{
     AcmeAccount, AcmeAuthorization, AcmeChallenge, AcmeChallengeState, AcmeFailure, AcmeOrder, AcmeStatus, Reply,
     SignedCertificate,

@@ -1,7 +1,6 @@
 //! Handles a restore from backup (`docs/spec/state.md` §8). The restore starts a new generation and quarantines every
 //! namespace, unless the backup log is complete. An admin then releases the namespaces one by one.
 
-use types::limits::NODE_ID_STEP;
 use types::{NamespaceName, NodeId, Principal, Reason, Refusal, Revision, Time};
 
 use super::access;
@@ -15,6 +14,7 @@ use crate::areas::identity::authorities::{self, DeactivationReason};
 use crate::areas::keys::destruction;
 use crate::areas::protection;
 use crate::areas::seal::{peer_unseal, root_keys};
+use crate::limits::NODE_ID_STEP;
 use crate::model::{ActivityCoverage, CloseCause, Cluster, NewGeneration, Node, Quarantine, QuarantineReason, Reply};
 
 /// Starts a new generation, as the first log entry after the backup. Removes the lost generation's nodes and join

@@ -1,15 +1,15 @@
 //! Cluster time, against which all deadlines are checked. It is the time that most voters' steady clocks have reached,
 //! and it moves backward only in a reset (`docs/spec/state.md` §5).
 
-use types::limits::{
-    CLOCK_AGREEMENT_PERIOD, CLOCK_AGREEMENT_TOLERANCE, CLOCK_JUMP_DOUBT_PERIOD, CLOCK_JUMP_MAX, CLOCK_SKEW_MAX,
-    CLOCK_STEP_INTERVAL_MIN,
-};
 use types::{Millis, NodeId, Reason, Refusal, Revision, Time};
 
 use super::rewind::rewind;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::keys::destruction;
+use crate::limits::{
+    CLOCK_AGREEMENT_PERIOD, CLOCK_AGREEMENT_TOLERANCE, CLOCK_JUMP_DOUBT_PERIOD, CLOCK_JUMP_MAX, CLOCK_SKEW_MAX,
+    CLOCK_STEP_INTERVAL_MIN,
+};
 use crate::model::{ClockDisagreement, ClockJump, ClockOffset, PendingClockJump, Reply, Report, SealProof};
 use crate::store::State;
 use crate::store::rewind::Correction;

@@ -1,9 +1,9 @@
 //! The duration of node leases (`docs/spec/lease.md` §4).
 
-use types::limits::{NODE_LEASE_MAX, NODE_LEASE_MIN};
 use types::{Millis, Reason, Revision};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::limits::{NODE_LEASE_MAX, NODE_LEASE_MIN};
 use crate::model::{Reply, Settings};
 
 /// Sets the duration of future leases. Existing leases are unaffected, so a longer previous duration is kept until the

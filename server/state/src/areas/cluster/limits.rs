@@ -1,10 +1,10 @@
 //! The cluster's limits on agents, registration entries, role bindings and memory (`docs/operate/limits.md`).
 
 use types::Reason;
-use types::limits::CLUSTER_LIMIT_MAX;
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::values::Values;
+use crate::limits::CLUSTER_LIMIT_MAX;
 use crate::model::{ClusterLimits, Reply, Settings};
 
 /// Replaces the limits. None can be lowered below what is in use, which would use up the reserve for admin recovery.

@@ -1,7 +1,6 @@
 //! Admits, promotes and removes nodes, and records their clock and audit log reports (`docs/spec/membership.md`).
 
 use audit::{Head, LogName};
-use types::limits::{NODES_MAX, SITE_NAME_BYTES_MAX, VOTERS_MAX};
 use types::{Action, NodeId, Principal, Reason, Refusal, TokenId};
 
 use super::clock;
@@ -13,6 +12,7 @@ use crate::areas::keys::{activity, erasure};
 use crate::areas::seal::peer_unseal;
 use crate::areas::values::Values;
 use crate::areas::{audit_logs, checks, compromise, protection};
+use crate::limits::{NODES_MAX, SITE_NAME_BYTES_MAX, VOTERS_MAX};
 use crate::model::{
     CloseCause, JoinKind, Node, NodeChange, NodeCommand, NodeInfo, NodeReport, Placement, RemovedNode, Reply, Report,
     SealKind,

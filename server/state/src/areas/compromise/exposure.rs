@@ -5,10 +5,10 @@
 
 use ca::AuthorityState;
 use kms::{Key, Origin, RotationCause};
-use types::limits::CERTIFICATE_ISSUER_VERSIONS_MAX;
 use types::{CertificateIssuerName, KeyName, NamespaceName, Reason, Refusal};
 
 use crate::areas::context::refuse;
+use crate::limits::CERTIFICATE_ISSUER_VERSIONS_MAX;
 use crate::model::{
     ApiTlsCommand, ApprovalCommand, CertificateIssuer, CertificateIssuerCommand, CertificateIssuerState, Command,
     CompromiseCommand, CompromiseStep, KeyCommand, SubjectCommand,

@@ -3,7 +3,6 @@
 
 pub(crate) mod exposure;
 
-use types::limits::{KEYS_MARKED_PER_ENTRY, NODES_MAX, PREVIOUS_KEY_SETS_MAX};
 use types::{Action, CertificateIssuerName, NodeId, Reason, Refusal, Revision, SpkiHash};
 
 use crate::areas::access::{access_tokens, aws_sessions, join_tokens};
@@ -13,6 +12,7 @@ use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::identity::svid_root;
 use crate::areas::pki::issuers;
 use crate::areas::seal::{peer_unseal, root_keys};
+use crate::limits::{KEYS_MARKED_PER_ENTRY, NODES_MAX, PREVIOUS_KEY_SETS_MAX};
 use crate::model::{
     ApiTls, CertificateIssuer, Cluster, CompromiseCommand, CompromiseRecovery, CompromiseStep, KeyReplacement,
     Namespace, PreviousClusterKey, Reply,

@@ -10,7 +10,6 @@ mod remaining;
 
 use std::collections::BTreeSet;
 
-use types::limits::CREATOR_CHARS_MAX;
 use types::{GroupName, Member, OperatorName, PolicyName, Principal, Scope};
 
 pub(crate) use self::changes::AccessTables;
@@ -19,6 +18,7 @@ pub use self::remaining::{RemainingAccess, RemainingItem};
 use super::access::access_tokens;
 use super::acme;
 use super::context::ApplyContext;
+use crate::limits::CREATOR_CHARS_MAX;
 use crate::model::{
     AccessItem, AccessTokenCommand, AcmeCommand, AgentCommand, AttestorCommand, Command, Creators, NodeCommand,
     Proposal,

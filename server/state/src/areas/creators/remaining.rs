@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use types::limits::REMAINING_ACCESS_PER_KIND_MAX;
 use types::{OperatorName, Time};
 
+use crate::limits::REMAINING_ACCESS_PER_KIND_MAX;
 use crate::model::{AccessItem, AcmeAccountStatus};
 use crate::store::State;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use types::limits::SUBJECTS_REMOVED_MAX;
 use types::{KeyId, NamespaceName, Reason, Revision, SubjectHash, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::keys::erasure::ErasureStatus;
+use crate::limits::SUBJECTS_REMOVED_MAX;
 use crate::model::{Namespace, Reply};
 use crate::store::State;
 

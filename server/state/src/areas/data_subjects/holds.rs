@@ -1,11 +1,11 @@
 //! Places and releases legal holds (`docs/spec/subjects.md` §4).
 
-use types::limits::{HOLD_REASON_BYTES_MAX, HOLDS_MAX, HOLDS_PER_NAMESPACE_MAX};
 use types::{Action, HoldName, NamespaceName, Reason, Refusal, ResourceKind, SubjectHash};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::limits::{HOLD_REASON_BYTES_MAX, HOLDS_MAX, HOLDS_PER_NAMESPACE_MAX};
 use crate::model::{Hold, HoldCommand, Reply};
 use crate::queries::page::{Page, namespace_range, page};
 use crate::store::State;

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use kms::subject::SubjectKey;
-use types::limits::{BATCH_ITEMS_MAX, ERASED_SUBJECT_ROWS_MIN, SUBJECT_ROWS_MAX, SUBJECTS_QUOTA_DEFAULT};
 use types::{Action, KeyId, NamespaceName, Reason, Refusal, ResourceKind, SubjectHash};
 
 use super::checks;
@@ -16,6 +15,7 @@ use super::context::{ApplyContext, HandlerResult, refuse};
 use super::description::{Actor, Description, Impact, Target};
 use super::keys::erasure::begin_receipt;
 use crate::areas::protection;
+use crate::limits::{BATCH_ITEMS_MAX, ERASED_SUBJECT_ROWS_MIN, SUBJECT_ROWS_MAX, SUBJECTS_QUOTA_DEFAULT};
 use crate::model::MaterialId;
 use crate::model::{Destruction, Reply, Subject, SubjectCommand, SubjectState};
 use crate::queries::page::{Page, page};

@@ -5,7 +5,6 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use ca::Authority;
-use types::limits::{AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, ENROLLMENT_TTL_MAX, JWT_LEEWAY, SVID_TTL_MAX};
 use types::{Action, AgentName, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time, TokenId};
 
 use crate::areas::access::join_tokens;
@@ -13,6 +12,7 @@ use crate::areas::access::roles;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::limits::{AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, ENROLLMENT_TTL_MAX, JWT_LEEWAY, SVID_TTL_MAX};
 use crate::model::{Admission, Agent, AgentCommand, JoinKind, Reply};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;

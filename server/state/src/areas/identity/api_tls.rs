@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ca::DnsName;
-use types::limits::API_NAMES_MAX;
 use types::{Action, Reason, Refusal, SpkiHash};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::API_NAMES_MAX;
 use crate::model::{ApiRoot, ApiTls, ApiTlsCommand, Reply};
 use crate::store::State;
 

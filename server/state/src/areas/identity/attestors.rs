@@ -1,7 +1,6 @@
 //! Handles attestors, which admit agents without a join token. The attestation itself is verified before the entry is
 //! proposed (`ca::attest`); this module checks the result against the attestor's current state.
 
-use types::limits::{ATTESTORS_MAX, REATTESTATION_INTERVAL_MIN};
 use types::{
     Action, AgentName, AttestorName, Binding, Member, Principal, Reason, Refusal, ResourceKind, Revision, SpkiHash,
     Time,
@@ -14,6 +13,7 @@ use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::{ATTESTORS_MAX, REATTESTATION_INTERVAL_MIN};
 use crate::model::{Admission, Attestor, AttestorCommand, Reply};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;

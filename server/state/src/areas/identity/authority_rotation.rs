@@ -3,9 +3,9 @@
 use ca::authority::check_bundle_capacity;
 use ca::rotation::{DueAction, RotationContext, SvidHolder, check_activation, check_holder, due_actions, is_awaited};
 use ca::{Authority, AuthorityState, Step};
-use types::limits::{BUNDLE_REFRESH_HINT, SVID_TTL_DEFAULT, SVID_TTL_MAX};
 use types::{AgentName, Millis, NodeId, Refusal, SpkiHash, Time};
 
+use crate::limits::{BUNDLE_REFRESH_HINT, SVID_TTL_DEFAULT, SVID_TTL_MAX};
 use crate::model::Agent;
 use crate::store::State;
 

@@ -6,9 +6,6 @@ use std::collections::BTreeSet;
 use audit::Detail;
 use ca::pki::CertificateName;
 use ca::{DnsName, EntrySpec, NamespaceGrant, Parent};
-use types::limits::{
-    AUDIT_TEXT_BYTES_MAX, ENTRY_BATCH_AUDIT_BYTES_MAX, EXPIRED_ENTRY_RETENTION, ID_TEMPLATES_PER_NAMESPACE_MAX,
-};
 use types::{
     Action, EntryName, Millis, NamespaceName, Reason, Refusal, ResourceKind, Revision, SpiffeId, Time, TrustDomain,
 };
@@ -17,6 +14,9 @@ use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::{
+    AUDIT_TEXT_BYTES_MAX, ENTRY_BATCH_AUDIT_BYTES_MAX, EXPIRED_ENTRY_RETENTION, ID_TEMPLATES_PER_NAMESPACE_MAX,
+};
 use crate::model::{EntryBatch, EntryBody, EntryCommand, Reply};
 use crate::queries::page::{Page, namespace_range, page};
 use crate::store::State;

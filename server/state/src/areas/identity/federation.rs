@@ -3,13 +3,13 @@
 
 use ca::EndpointProfile;
 use ca::federation::{is_newer, parse_bundle};
-use types::limits::FEDERATIONS_MAX;
 use types::{Action, Reason, Refusal, ResourceKind, Revision, TrustDomain};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::FEDERATIONS_MAX;
 use crate::model::{Federation, FederationCommand, Reply};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;

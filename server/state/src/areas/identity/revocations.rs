@@ -4,7 +4,6 @@
 use std::ops::Bound;
 
 use ca::{RevocationTarget, Serial, Template};
-use types::limits::{REVOCATION_REASON_BYTES_MAX, REVOCATIONS_PER_NAMESPACE_MAX, SPIFFE_ID_BYTES_MAX, SVID_TTL_MAX};
 use types::{Action, AgentName, NamespaceName, Principal, Reason, Refusal, ResourceKind, SpiffeId, SpkiHash};
 
 use super::deliveries::DeliverySnapshot;
@@ -12,6 +11,7 @@ use crate::areas::access::access_tokens;
 use crate::areas::access::credentials::CredentialError;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::limits::{REVOCATION_REASON_BYTES_MAX, REVOCATIONS_PER_NAMESPACE_MAX, SPIFFE_ID_BYTES_MAX, SVID_TTL_MAX};
 use crate::model::{Reply, Response, RevocationAction, RevocationCommand, SvidRevocation};
 use crate::queries::page::{Page, page};
 use crate::store::State;

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ca::{EntrySpec, Parent, Selector};
-use types::limits::SHARED_AGENT_ENTRY_BYTES_MAX;
 use types::{AgentName, GroupName, Member, NamespaceName, Principal, Reason, Refusal, Role, Scope};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::limits::SHARED_AGENT_ENTRY_BYTES_MAX;
 use crate::model::{AttestorCommand, Command, GroupCommand, JoinKind, JoinTokenCommand, NamespaceCommand, RoleCommand};
 use crate::store::State;
 

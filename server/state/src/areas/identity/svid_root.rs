@@ -3,11 +3,11 @@
 
 use ca::pki::{Chain, RevocationReason, RevokedCertificate};
 use ca::{Authority, AuthorityState, Serial};
-use types::limits::{AUTHORITY_CERTIFICATES_MAX, CRL_EXPIRED_RETENTION, ISSUER_CHAIN_BYTES_MAX};
 use types::{CertificateIssuerName, NodeId, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
+use crate::limits::{AUTHORITY_CERTIFICATES_MAX, CRL_EXPIRED_RETENTION, ISSUER_CHAIN_BYTES_MAX};
 use crate::model::{AuthorityCertificate, CertificateIssuerVersion, Reply, SvidRoot};
 use crate::store::State;
 

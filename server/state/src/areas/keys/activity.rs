@@ -4,10 +4,10 @@
 use std::ops::RangeInclusive;
 
 use kms::{Key, KeyVersion, Purpose, VersionActivity, VersionState};
-use types::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX, USAGE_REPORT_VERSIONS_MAX, VERSIONS_DESTROYED_MAX};
 use types::{KeyId, KeyName, NodeId, Reason, Refusal, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX, USAGE_REPORT_VERSIONS_MAX, VERSIONS_DESTROYED_MAX};
 use crate::model::{ActivityCoverage, ActivityCursor, LastUse, Node, Reply};
 use crate::store::State;
 

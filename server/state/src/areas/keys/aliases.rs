@@ -2,13 +2,13 @@
 //!
 //! An alias grants no access: requests are authorized against the key that it resolves to.
 
-use types::limits::{ALIASES_MAX, ALIASES_PER_NAMESPACE_MAX};
 use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::lifecycle;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::limits::{ALIASES_MAX, ALIASES_PER_NAMESPACE_MAX};
 use crate::model::{Alias, AliasCommand, Reply};
 use crate::queries::page::{Page, namespace_range, page};
 use crate::store::State;

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 
 use kms::{Key, KeyVersion, ScheduledDestruction, VersionState};
-use types::limits::{VERSIONS_DESTROYED_MAX, WAITING_PERIOD_DEFAULT};
 use types::{AliasName, KeyId, KeyName, Millis, NamespaceName, NodeId, Reason, Refusal, Revision, Time};
 
 use super::activity::check_not_in_use;
@@ -14,6 +13,7 @@ use super::lifecycle::{at, find_key, find_version, min_periods, set_enabled};
 use crate::areas::access::roles;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::limits::{VERSIONS_DESTROYED_MAX, WAITING_PERIOD_DEFAULT};
 use crate::model::{Effect, NamespaceLifecycle, Reply};
 use crate::store::State;
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use types::limits::{
-    DESTROYED_KEY_RETENTION, ERASURE_BACKLOG_MAX, ERASURE_DEADLINE, ERASURE_DELAY, ERASURE_HISTORY_MAX,
-};
 use types::{KeyId, NamespaceName, NodeId, Reason, Revision, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::limits::{
+    DESTROYED_KEY_RETENTION, ERASURE_BACKLOG_MAX, ERASURE_DEADLINE, ERASURE_DELAY, ERASURE_HISTORY_MAX,
+};
 use crate::model::{Destruction, ErasureReport, Reply};
 use crate::store::State;
 

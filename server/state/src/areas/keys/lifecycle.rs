@@ -5,13 +5,13 @@ use kms::{
     Algorithm, ImportedMaterial, Key, KeyChange, KeySettings, KeyVersion, MinPeriods, Origin, RotationCause,
     UsagePolicy, WrappedMaterial,
 };
-use types::limits::{DESTROYED_KEY_RETENTION, KEY_RECORDS_MAX, KEYS_MAX, VAULT_IMPORT_VERSIONS_MAX, VERSIONS_MAX};
 use types::{KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::activity::check_not_in_use;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::values::Values;
 use crate::areas::{budgets, checks, protection};
+use crate::limits::{DESTROYED_KEY_RETENTION, KEY_RECORDS_MAX, KEYS_MAX, VAULT_IMPORT_VERSIONS_MAX, VERSIONS_MAX};
 use crate::model::MaterialId;
 use crate::model::Reply;
 use crate::store::indexes::memory::key_bytes;

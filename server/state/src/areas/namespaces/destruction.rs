@@ -4,7 +4,6 @@
 
 use kms::ScheduledDestruction;
 use kms::key::ChangeStamp;
-use types::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX};
 use types::{Cause, KeyId, Millis, NamespaceName, Reason, Refusal, Scope, Time};
 
 use super::put;
@@ -14,6 +13,7 @@ use crate::areas::data_subjects::holds;
 use crate::areas::keys::erasure;
 use crate::areas::keys::lifecycle::at;
 use crate::areas::pki;
+use crate::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX};
 use crate::model::{Effect, LastUse, Namespace, NamespaceLifecycle, Reply};
 use crate::store::State;
 

@@ -3,17 +3,17 @@
 pub(crate) mod destruction;
 mod path_prefixes;
 
-use types::limits::{NAMESPACES_MAX, ROTATION_PERIOD_MAX, ROTATION_PERIOD_MIN, SELECTORS_MAX, WAITING_PERIOD_MAX};
 use types::{Action, KeyId, NamespaceName, Reason, Refusal};
 
 use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
 use super::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::{NAMESPACES_MAX, ROTATION_PERIOD_MAX, ROTATION_PERIOD_MIN, SELECTORS_MAX, WAITING_PERIOD_MAX};
 use crate::model::{Namespace, NamespaceCommand, NamespaceSettings, Quarantine, Reply};
 
 /// Maximum number of DNS suffixes per namespace.
-const SUFFIXES_MAX: usize = types::limits::DNS_NAMES_MAX;
+const SUFFIXES_MAX: usize = crate::limits::DNS_NAMES_MAX;
 
 pub(crate) fn describe(command: &NamespaceCommand) -> Description<'_> {
     let existing = |name| target(name).in_namespace(name);

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use ca::RevocationTarget;
-use types::limits::{AWS_CREDENTIALS_TTL, PATH_PREFIXES_MAX, SVID_TTL_MAX};
 use types::path_prefixes::{check_prefix, is_under, overlap};
 use types::{Member, NamespaceName, PathPrefixes, Principal, Reason, Refusal, Time};
 
 use crate::areas::context::{ApplyContext, refuse};
+use crate::limits::{AWS_CREDENTIALS_TTL, PATH_PREFIXES_MAX, SVID_TTL_MAX};
 use crate::store::State;
 
 /// The paths that stored rows name, each with the advice for removing one such row.

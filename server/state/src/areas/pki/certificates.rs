@@ -4,10 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ca::Serial;
 use ca::pki::{Chain, RevocationReason};
-use types::limits::{
-    CERTIFICATE_RETENTION_MIN, CERTIFICATES_MAX, CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX,
-    INVENTORY_BYTES_PER_NAMESPACE_MAX, LEAF_BACKDATE_MAX, UNSTORED_LEAF_TTL_MAX,
-};
 use types::{
     Action, AgentName, CertificateProfileName, NamespaceName, Principal, Reason, Refusal, ResourceKind, Revision,
     SpkiHash, Time,
@@ -18,6 +14,10 @@ use super::{cleanup, issuers};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::{
+    CERTIFICATE_RETENTION_MIN, CERTIFICATES_MAX, CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX,
+    INVENTORY_BYTES_PER_NAMESPACE_MAX, LEAF_BACKDATE_MAX, UNSTORED_LEAF_TTL_MAX,
+};
 use crate::model::{Certificate, CertificateCommand, CertificateRevocation, Reply, SignedCertificate};
 use crate::store::State;
 

@@ -3,13 +3,13 @@
 
 use ca::Serial;
 use ca::pki::RevocationReason;
-use types::limits::{
-    CERTIFICATE_BATCH_MAX, CERTIFICATE_RETENTION, CERTIFICATE_RETENTION_MIN, CERTIFICATES_MAX,
-    CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX, INVENTORY_BYTES_PER_NAMESPACE_MAX,
-};
 use types::{CertificateIssuerName, Millis, NamespaceName, Reason};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::limits::{
+    CERTIFICATE_BATCH_MAX, CERTIFICATE_RETENTION, CERTIFICATE_RETENTION_MIN, CERTIFICATES_MAX,
+    CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX, INVENTORY_BYTES_PER_NAMESPACE_MAX,
+};
 use crate::model::{
     CertificateCommand, CertificateIssuerState, CertificateIssuerVersion, CertificateRevocation, Reply,
 };

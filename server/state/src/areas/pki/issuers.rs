@@ -4,10 +4,6 @@ use std::collections::BTreeMap;
 
 use ca::Serial;
 use ca::pki::{Chain, RevocationList, RevokedCertificate, Subject};
-use types::limits::{
-    CERTIFICATE_ISSUER_URL_BYTES_MAX, CERTIFICATE_ISSUER_VERSIONS_MAX, CERTIFICATE_ISSUERS_MAX, CRL_LIFETIME_MAX,
-    CRL_LIFETIME_MIN, IMPORTED_REVOCATIONS_MAX,
-};
 use types::{Action, CertificateIssuerName, KeyId, Reason, Refusal, ResourceKind, Revision, SpkiHash};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -16,6 +12,10 @@ use crate::areas::identity::svid_root;
 use crate::areas::keys::erasure::begin_receipt;
 use crate::areas::values::Values;
 use crate::areas::{checks, protection};
+use crate::limits::{
+    CERTIFICATE_ISSUER_URL_BYTES_MAX, CERTIFICATE_ISSUER_VERSIONS_MAX, CERTIFICATE_ISSUERS_MAX, CRL_LIFETIME_MAX,
+    CRL_LIFETIME_MIN, IMPORTED_REVOCATIONS_MAX,
+};
 use crate::model::MaterialId;
 use crate::model::{
     Certificate, CertificateIssuer, CertificateIssuerCommand, CertificateIssuerKey, CertificateIssuerSettings,

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use ca::pki::{CertificateName, IpRange, NameClaim, NameScope, Profile, matches_name};
 use ca::{DnsName, NamespaceGrant};
-use types::limits::SVID_TTL_MAX;
 use types::{CertificateIssuerName, CertificateProfileName, NamespaceName, Principal, Reason, Refusal, SpiffeId};
 
+use crate::limits::SVID_TTL_MAX;
 use crate::model::SignedCertificate;
 use crate::store::State;
 

@@ -1,13 +1,13 @@
 //! Sets and deletes certificate profiles.
 
 use ca::pki::{CertificateName, NameClaim, Profile};
-use types::limits::{CA_PROFILES_MAX, CERTIFICATE_PROFILES_MAX, PROFILE_PATTERNS_MAX};
 use types::{Action, CertificateIssuerName, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::{CA_PROFILES_MAX, CERTIFICATE_PROFILES_MAX, PROFILE_PATTERNS_MAX};
 use crate::model::{CertificateProfile, CertificateProfileCommand, Reply};
 use crate::store::State;
 

@@ -2,9 +2,9 @@
 
 use ca::Serial;
 use ca::pki::Chain;
-use types::limits::CREDENTIAL_EXPIRY_WARNING;
 use types::{CertificateIssuerName, CertificateProfileName, Millis, NamespaceName, SpkiHash, Time};
 
+use crate::limits::CREDENTIAL_EXPIRY_WARNING;
 use crate::model::{Certificate, CertificateIssuer, CertificateIssuerVersion, CertificateProfile, ImportedCrl};
 use crate::queries::page::{Page, namespace_range, page, range_after};
 use crate::store::State;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use types::limits::{CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_PER_NAMESPACE_MAX};
 use types::{NamespaceName, Principal, Reason, Refusal};
 
 use crate::areas::context::refuse;
+use crate::limits::{CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_PER_NAMESPACE_MAX};
 use crate::store::State;
 
 /// How much of a cluster-wide limit is used.

@@ -1,11 +1,11 @@
 //! Handles peer unseal, in which the leader sends the root key to a restarted node (`docs/spec/seal.md`). This covers
 //! the cluster-wide setting, unseal grants, and the key transfer, which is committed before the key is sent.
 
-use types::limits::{PEER_UNSEAL_COOLDOWN, PEER_UNSEAL_GRANT_TTL, PEER_UNSEAL_WINDOW};
 use types::{Action, Millis, NodeId, Principal, Reason, Refusal, Revision, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::limits::{PEER_UNSEAL_COOLDOWN, PEER_UNSEAL_GRANT_TTL, PEER_UNSEAL_WINDOW};
 use crate::model::{KeyTransfer, PeerUnseal, PeerUnsealCommand, Reply, UnsealGrant};
 use crate::store::State;
 

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use types::detection::Alert;
-use types::limits::{ALERT_TEXT_BYTES_MAX, EXCEPTION_DURATION_MAX, EXCEPTION_RETENTION, EXCEPTIONS_MAX};
 use types::{Action, CheckName, ExceptionName, Reason, Refusal, ResourceKind};
 
 use super::detection::authored;
@@ -14,6 +13,7 @@ use crate::areas::checks::{self, CLOCK_SLACK};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
+use crate::limits::{ALERT_TEXT_BYTES_MAX, EXCEPTION_DURATION_MAX, EXCEPTION_RETENTION, EXCEPTIONS_MAX};
 use crate::model::{Authored, CheckStatus, ComplianceCommand, ComplianceException, Reply};
 use crate::store::State;
 

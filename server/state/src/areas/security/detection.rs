@@ -6,11 +6,6 @@
 use std::collections::BTreeSet;
 
 use types::detection::{Window, WindowKind};
-use types::limits::{
-    ALERT_TEXT_BYTES_MAX, CANARIES_MAX, CONTAINED_MAX, INDICATOR_BYTES_MAX, INDICATOR_LISTS_MAX, INDICATORS_MAX,
-    INDICATORS_PER_LIST_MAX, LEARNING_PERIOD_MAX, LEARNING_PERIOD_MIN, RESPONSE_DURATION_MAX, RESPONSE_DURATION_MIN,
-    RULE_BYTES_MAX, RULES_BYTES_MAX, RULES_MAX, WINDOW_DURATION_MAX, WINDOW_LEAD_MAX, WINDOWS_MAX,
-};
 use types::{
     Action, IndicatorListName, KeyName, Millis, NamespaceName, Reason, Refusal, ResourceKind, Revision, RuleName,
     WindowName,
@@ -22,6 +17,11 @@ use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::keys::lifecycle::find_key;
 use crate::areas::values::Values;
+use crate::limits::{
+    ALERT_TEXT_BYTES_MAX, CANARIES_MAX, CONTAINED_MAX, INDICATOR_BYTES_MAX, INDICATOR_LISTS_MAX, INDICATORS_MAX,
+    INDICATORS_PER_LIST_MAX, LEARNING_PERIOD_MAX, LEARNING_PERIOD_MIN, RESPONSE_DURATION_MAX, RESPONSE_DURATION_MIN,
+    RULE_BYTES_MAX, RULES_BYTES_MAX, RULES_MAX, WINDOW_DURATION_MAX, WINDOW_LEAD_MAX, WINDOWS_MAX,
+};
 use crate::model::{Authored, DetectionCommand, Reply, SecuritySettings};
 use crate::store::State;
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use types::detection::{Alert, ResponseStep, Verdict};
-use types::limits::ALERT_TEXT_BYTES_MAX;
 use types::{Action, Reason, Refusal, ResourceKind, RuleName, Time};
 
 use super::merging::{self, Change};
 use super::{responses, retention};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::limits::ALERT_TEXT_BYTES_MAX;
 use crate::model::{Finding, FindingCommand, FindingId, Reply, Resolution};
 use crate::store::State;
 

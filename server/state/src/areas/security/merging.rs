@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::detection::{Alert, Chart, Evidence, EvidenceSource, ItemTotal, SINGLE_ACT_RULES, Verdict, WindowKind};
-use types::limits::{
+use types::{NamespaceName, Principal, Time, WindowName};
+
+use crate::areas::checks::CLOCK_SLACK;
+use crate::limits::{
     ALERT_MERGE_INTERVAL, ALERT_TEXT_BYTES_MAX, BENIGN_QUIET_PERIOD, BENIGN_VOLUME_FACTOR, CHART_UNIT_BYTES_MAX,
     CHART_VALUES_MAX, EVIDENCE_MAX, EVIDENCE_TEXT_BYTES_MAX, FINDING_QUIET_PERIOD, FINDING_SOURCES_MAX,
     FINDINGS_PER_SUBJECT_MAX, INCIDENT_QUIET_PERIOD, TAKEN_KEYS_MAX,
 };
-use types::{NamespaceName, Principal, Time, WindowName};
-
-use crate::areas::checks::CLOCK_SLACK;
 use crate::model::{Finding, FindingId, Response, ResponseState, SourceReport};
 use crate::store::State;
 

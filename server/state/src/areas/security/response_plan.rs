@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::credential::CredentialType;
 use types::detection::{EvidenceSource, ResponseStep};
-use types::limits::{RESPONSE_EVIDENCE_AGE_MAX, REVOCATIONS_BEFORE_QUARANTINE};
 use types::{AgentName, NamespaceName, OperatorName, PathPrefixes, Principal, Revision, Time, TokenId, TrustDomain};
 
+use crate::limits::{RESPONSE_EVIDENCE_AGE_MAX, REVOCATIONS_BEFORE_QUARANTINE};
 use crate::model::{Finding, FindingId, Response, ResponseState, SecuritySettings, TokenOrigin};
 use crate::store::State;
 

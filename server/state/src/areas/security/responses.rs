@@ -4,13 +4,13 @@
 
 use types::credential::CredentialType;
 use types::detection::ResponseStep;
-use types::limits::ALERT_TEXT_BYTES_MAX;
 use types::{Action, Reason, Refusal, ResourceKind, Time, TokenId};
 
 use super::response_plan::Planner;
 use crate::areas::access::access_tokens;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::limits::ALERT_TEXT_BYTES_MAX;
 use crate::model::{FindingId, Reply, Response, ResponseCommand, ResponseState};
 use crate::store::State;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use types::detection::{EvidenceSource, WindowKind};
-use types::limits::{DRILL_RETENTION, FINDING_RETENTION, FINDINGS_MAX, FINDINGS_PER_OWNER_MAX, SVID_TTL_MAX};
 use types::{KeyName, Millis, NamespaceName, Reason, Refusal, WindowName};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::limits::{DRILL_RETENTION, FINDING_RETENTION, FINDINGS_MAX, FINDINGS_PER_OWNER_MAX, SVID_TTL_MAX};
 use crate::model::{Finding, FindingId, NamespaceLifecycle, Reply};
 use crate::store::State;
 use crate::store::indexes::findings::FindingOwner;

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use types::detection::{Alert, Window};
-use types::limits::RESPONSE_EVIDENCE_AGE_MAX;
 use types::{AgentName, NodeId, OperatorName, PathPrefixes, Principal, Revision, Time, TrustDomain, WindowName};
 
 use super::merging::{self, Change};
 use super::response_plan::{Identities, Planner};
+use crate::limits::RESPONSE_EVIDENCE_AGE_MAX;
 use crate::model::{Authored, Finding, FindingId, Response, ResponseState, SecuritySettings};
 use crate::store::State;
 

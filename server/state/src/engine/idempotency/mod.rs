@@ -1,9 +1,9 @@
 //! The idempotency table: a retry with the same request ID gets the same result and makes no second change (AIP-155;
 //! `docs/spec/state.md` §4). Records are ordered by the log, and a request ID is accepted whatever time it contains.
 
-use types::limits::{IDEMPOTENCY_RETENTION, REQUEST_IDS_MAX};
 use types::{Millis, Principal, Reason, Refusal, RequestId, Time};
 
+use crate::limits::{IDEMPOTENCY_RETENTION, REQUEST_IDS_MAX};
 use crate::model::{Horizon, IdempotencyKey, IdempotencyRecord, Proposal, Reply};
 use crate::store::State;
 

@@ -4,11 +4,11 @@
 mod rows;
 
 use ca::{Authority, Step};
-use types::limits::{AUTHORITY_LIFETIME, SVID_BACKDATE};
 
 use crate::areas::access::aws_sessions;
 use crate::areas::context::ApplyContext;
 use crate::areas::identity::svid_root;
+use crate::limits::{AUTHORITY_LIFETIME, SVID_BACKDATE};
 use crate::store::rewind::Correction;
 
 /// Repairs everything that was dated by the wrong time. `ctx.now` must already be the right time.

@@ -6,13 +6,13 @@
 
 use kms::{ScheduledDestruction, VersionState};
 use types::detection::{Chart, Evidence, Window};
-use types::limits::{
-    ACME_ORDER_TTL, APPROVAL_TTL, AUTHORITY_LIFETIME, ENROLLMENT_TTL_MAX, JOIN_TOKEN_TTL_MAX, NODE_LEASE_MAX,
-    OPERATOR_SUSPENSION, SVID_TTL_MAX,
-};
 use types::{Authentication, Millis, PostureReport, Principal, Revision, Time};
 
 use crate::areas::checks::CLOCK_SLACK;
+use crate::limits::{
+    ACME_ORDER_TTL, APPROVAL_TTL, AUTHORITY_LIFETIME, ENROLLMENT_TTL_MAX, JOIN_TOKEN_TTL_MAX, NODE_LEASE_MAX,
+    OPERATOR_SUSPENSION, SVID_TTL_MAX,
+};
 use crate::model::{
     AccessToken, AcmeAccount, AcmeAuthorization, AcmeChallenge, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor,
     Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink, Authored, BudgetPeriod, Certificate,

@@ -473,7 +473,6 @@ impl SdsService {
 
 type StreamResult<R> = Result<Response<BoxStream<'static, Result<R, Status>>>, Status>;
 
-#[tonic::async_trait]
 impl SecretDiscoveryService for SdsService {
     type DeltaSecretsStream = BoxStream<'static, Result<wire::DeltaDiscoveryResponse, Status>>;
     type StreamSecretsStream = BoxStream<'static, Result<wire::DiscoveryResponse, Status>>;

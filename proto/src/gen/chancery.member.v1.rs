@@ -1324,28 +1324,39 @@ pub mod member_service_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MemberServiceServer.
-    #[async_trait]
     pub trait MemberService: std::marker::Send + std::marker::Sync + 'static {
         /// Returns the node's ID and status. Available while the node is sealed.
-        async fn hello(
+        fn hello(
             &self,
             request: tonic::Request<super::HelloRequest>,
-        ) -> std::result::Result<tonic::Response<super::HelloResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::HelloResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the cluster members that the node knows. A node that is new or has been offline uses this to find the
         /// leader.
-        async fn list_members(
+        fn list_members(
             &self,
             request: tonic::Request<super::ListMembersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListMembersResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ListMembersResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Executes a client's request on the leader, or on another node that can serve it. The receiver trusts the forwarding
         /// node to have completed the TLS handshake with the client, and authorizes the client itself.
-        async fn forward(
+        fn forward(
             &self,
             request: tonic::Request<super::ForwardRequest>,
-        ) -> std::result::Result<tonic::Response<super::ForwardResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ForwardResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Server streaming response type for the ForwardStream method.
         type ForwardStreamStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ForwardResponse, tonic::Status>,
@@ -1353,147 +1364,186 @@ pub mod member_service_server {
             + std::marker::Send
             + 'static;
         /// Like `Forward`, for a query with a stream of responses.
-        async fn forward_stream(
+        fn forward_stream(
             &self,
             request: tonic::Request<super::ForwardRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::ForwardStreamStream>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<Self::ForwardStreamStream>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the active root key to a node that joined within the last hour and has not reported its status yet.
-        async fn fetch_initial_root_key(
+        fn fetch_initial_root_key(
             &self,
             request: tonic::Request<super::FetchInitialRootKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FetchInitialRootKeyResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::FetchInitialRootKeyResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the staged root key during a root key rotation.
-        async fn fetch_staged_root_key(
+        fn fetch_staged_root_key(
             &self,
             request: tonic::Request<super::FetchStagedRootKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FetchStagedRootKeyResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::FetchStagedRootKeyResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the root keys to a restarted, sealed voter, if peer unseal is enabled. Only the leader serves this call.
-        async fn unseal_peer(
+        fn unseal_peer(
             &self,
             request: tonic::Request<super::UnsealPeerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UnsealPeerResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::UnsealPeerResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Grants, renews or takes back the caller's lease (docs/spec/lease.md). Only the leader serves this call.
-        async fn renew_lease(
+        fn renew_lease(
             &self,
             request: tonic::Request<super::RenewLeaseRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RenewLeaseResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::RenewLeaseResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns when the node has applied a log index, or after a timeout. The leader uses this to complete fences.
-        async fn await_applied(
+        fn await_applied(
             &self,
             request: tonic::Request<super::AwaitAppliedRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AwaitAppliedResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::AwaitAppliedResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns whether an agent has a Watch stream open on the node.
-        async fn find_agent(
+        fn find_agent(
             &self,
             request: tonic::Request<super::FindAgentRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FindAgentResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::FindAgentResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns what the node knows about the agents that authorize traffic.
-        async fn list_mesh_agents(
+        fn list_mesh_agents(
             &self,
             request: tonic::Request<super::ListMeshAgentsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListMeshAgentsResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ListMeshAgentsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Asks the leader to fetch an identity provider's keys soon, because a token named an unknown key.
-        async fn refresh_identity_provider_keys(
+        fn refresh_identity_provider_keys(
             &self,
             request: tonic::Request<super::RefreshIdentityProviderKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RefreshIdentityProviderKeysResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::RefreshIdentityProviderKeysResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns leaves of an audit log to a node that is missing them.
-        async fn fetch_audit_leaves(
+        fn fetch_audit_leaves(
             &self,
             request: tonic::Request<super::FetchAuditLeavesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FetchAuditLeavesResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::FetchAuditLeavesResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the ranges of an audit log that the node stores.
-        async fn list_audit_ranges(
+        fn list_audit_ranges(
             &self,
             request: tonic::Request<super::ListAuditRangesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAuditRangesResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ListAuditRangesResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the restrictions that keep the node's audit logs within their disk budget.
-        async fn get_audit_pressure(
+        fn get_audit_pressure(
             &self,
             request: tonic::Request<super::GetAuditPressureRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetAuditPressureResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::GetAuditPressureResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Commits the current head of the node's audit log, and returns when it is committed.
-        async fn commit_audit_head(
+        fn commit_audit_head(
             &self,
             request: tonic::Request<super::CommitAuditHeadRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CommitAuditHeadResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::CommitAuditHeadResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns a part of the node's detector checkpoint file (docs/spec/detection.md).
-        async fn fetch_detector_checkpoint(
+        fn fetch_detector_checkpoint(
             &self,
             request: tonic::Request<super::FetchDetectorCheckpointRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FetchDetectorCheckpointResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::FetchDetectorCheckpointResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Proposes a command about the calling node, such as its status report or a new CA.
-        async fn propose(
+        fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProposeResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ProposeResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Signs an X.509-SVID for the calling node, which has no active CA of its own.
-        async fn sign_node_svid(
+        fn sign_node_svid(
             &self,
             request: tonic::Request<super::SignNodeSvidRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SignNodeSvidResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::SignNodeSvidResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Prepares the node for removal. The node rejects new calls, waits for calls in progress, and commits the final head
         /// of its audit log. Only the leader can call this.
-        async fn decommission(
+        fn decommission(
             &self,
             request: tonic::Request<super::DecommissionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DecommissionResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::DecommissionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Commits the node's pending key activity counts, and returns when they are committed (docs/spec/usage.md §7).
-        async fn flush_activity(
+        fn flush_activity(
             &self,
             request: tonic::Request<super::FlushActivityRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FlushActivityResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::FlushActivityResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Coordinates the nodes of a cluster. Callers authenticate with their node identity key. All calls except Hello,
     /// FetchInitialRootKey and UnsealPeer also require proof that the caller has the root key (docs/spec/seal.md).

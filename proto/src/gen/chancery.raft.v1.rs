@@ -670,7 +670,6 @@ pub mod peer_service_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PeerServiceServer.
-    #[async_trait]
     pub trait PeerService: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the Append method.
         type AppendStream: tonic::codegen::tokio_stream::Stream<
@@ -680,38 +679,57 @@ pub mod peer_service_server {
             + 'static;
         /// Replicates log entries (Raft's AppendEntries). Requests are pipelined, with one response for each request, in
         /// order. The stream ends after the first rejection.
-        async fn append(
+        fn append(
             &self,
             request: tonic::Request<tonic::Streaming<super::AppendRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::AppendStream>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<Self::AppendStream>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Requests a vote for a candidate (Raft's RequestVote).
-        async fn vote(
+        fn vote(
             &self,
             request: tonic::Request<super::VoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::VoteResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Asks whether the receiver would grant a vote, so that a node that cannot win does not disrupt the cluster by
         /// increasing the term.
-        async fn pre_vote(
+        fn pre_vote(
             &self,
             request: tonic::Request<super::VoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::VoteResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Announces a snapshot. The receiver reports how much of it is already on its disk, so that an interrupted transfer
         /// can resume.
-        async fn offer_snapshot(
+        fn offer_snapshot(
             &self,
             request: tonic::Request<super::OfferSnapshotRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SnapshotProgress>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::SnapshotProgress>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Sends a snapshot, or the part that the receiver is missing: one header, the chunks, and one trailer.
-        async fn install_snapshot(
+        fn install_snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::SnapshotPart>>,
-        ) -> std::result::Result<
-            tonic::Response<super::InstallSnapshotResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::InstallSnapshotResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Server streaming response type for the FetchSnapshot method.
         type FetchSnapshotStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::SnapshotPart, tonic::Status>,
@@ -719,37 +737,45 @@ pub mod peer_service_server {
             + std::marker::Send
             + 'static;
         /// Downloads a snapshot from any peer. A node whose own snapshots are corrupt calls this before it rejoins Raft.
-        async fn fetch_snapshot(
+        fn fetch_snapshot(
             &self,
             request: tonic::Request<super::FetchSnapshotRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::FetchSnapshotStream>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<Self::FetchSnapshotStream>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Tells the receiver to start an election immediately, in order to take over from the leader.
-        async fn transfer_leader(
+        fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransferLeaderResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::TransferLeaderResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns whether the receiver is low on disk space. A leader that is low on space uses this to choose a successor.
-        async fn check_disk_space(
+        fn check_disk_space(
             &self,
             request: tonic::Request<super::CheckDiskSpaceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckDiskSpaceResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::CheckDiskSpaceResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Asks the leader for the log position that a node must apply before it serves a linearizable read.
-        async fn read_index(
+        fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReadIndexResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ReadIndexResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Carries Raft messages between the nodes of a cluster.
     #[derive(Debug)]

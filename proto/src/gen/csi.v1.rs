@@ -114,29 +114,37 @@ pub mod identity_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with IdentityServer.
-    #[async_trait]
     pub trait Identity: std::marker::Send + std::marker::Sync + 'static {
         /// Returns the plugin's name and version.
-        async fn get_plugin_info(
+        fn get_plugin_info(
             &self,
             request: tonic::Request<super::GetPluginInfoRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetPluginInfoResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::GetPluginInfoResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the optional services that the plugin has.
-        async fn get_plugin_capabilities(
+        fn get_plugin_capabilities(
             &self,
             request: tonic::Request<super::GetPluginCapabilitiesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetPluginCapabilitiesResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::GetPluginCapabilitiesResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Succeeds if the plugin is running.
-        async fn probe(
+        fn probe(
             &self,
             request: tonic::Request<super::ProbeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ProbeResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Describes the plugin.
     #[derive(Debug)]
@@ -400,40 +408,47 @@ pub mod node_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with NodeServer.
-    #[async_trait]
     pub trait Node: std::marker::Send + std::marker::Sync + 'static {
         /// Mounts a volume for a pod. Idempotent.
-        async fn node_publish_volume(
+        fn node_publish_volume(
             &self,
             request: tonic::Request<super::NodePublishVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NodePublishVolumeResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::NodePublishVolumeResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Unmounts a volume and removes its mount point. Idempotent.
-        async fn node_unpublish_volume(
+        fn node_unpublish_volume(
             &self,
             request: tonic::Request<super::NodeUnpublishVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NodeUnpublishVolumeResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::NodeUnpublishVolumeResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the optional methods that this service has.
-        async fn node_get_capabilities(
+        fn node_get_capabilities(
             &self,
             request: tonic::Request<super::NodeGetCapabilitiesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NodeGetCapabilitiesResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::NodeGetCapabilitiesResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Identifies the Kubernetes node.
-        async fn node_get_info(
+        fn node_get_info(
             &self,
             request: tonic::Request<super::NodeGetInfoRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NodeGetInfoResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::NodeGetInfoResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Mounts and unmounts volumes on one Kubernetes node.
     #[derive(Debug)]

@@ -203,13 +203,17 @@ pub mod authorization_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AuthorizationServer.
-    #[async_trait]
     pub trait Authorization: std::marker::Send + std::marker::Sync + 'static {
         /// Checks one HTTP request, or one TCP connection.
-        async fn check(
+        fn check(
             &self,
             request: tonic::Request<super::CheckRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::CheckResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Decides whether a proxy forwards a request or connection.
     #[derive(Debug)]

@@ -233,7 +233,6 @@ pub mod secret_discovery_service_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SecretDiscoveryServiceServer.
-    #[async_trait]
     pub trait SecretDiscoveryService: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the DeltaSecrets method.
         type DeltaSecretsStream: tonic::codegen::tokio_stream::Stream<
@@ -242,13 +241,15 @@ pub mod secret_discovery_service_server {
             + std::marker::Send
             + 'static;
         /// Streams added, changed and removed secrets (incremental xDS).
-        async fn delta_secrets(
+        fn delta_secrets(
             &self,
             request: tonic::Request<tonic::Streaming<super::DeltaDiscoveryRequest>>,
-        ) -> std::result::Result<
-            tonic::Response<Self::DeltaSecretsStream>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<Self::DeltaSecretsStream>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Server streaming response type for the StreamSecrets method.
         type StreamSecretsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::DiscoveryResponse, tonic::Status>,
@@ -256,21 +257,25 @@ pub mod secret_discovery_service_server {
             + std::marker::Send
             + 'static;
         /// Streams all requested secrets on every change (state-of-the-world xDS).
-        async fn stream_secrets(
+        fn stream_secrets(
             &self,
             request: tonic::Request<tonic::Streaming<super::DiscoveryRequest>>,
-        ) -> std::result::Result<
-            tonic::Response<Self::StreamSecretsStream>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<Self::StreamSecretsStream>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the requested secrets once.
-        async fn fetch_secrets(
+        fn fetch_secrets(
             &self,
             request: tonic::Request<super::DiscoveryRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DiscoveryResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::DiscoveryResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Serves certificates, private keys and trust bundles by name, and pushes updates when they change.
     #[derive(Debug)]

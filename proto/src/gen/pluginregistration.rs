@@ -50,21 +50,27 @@ pub mod registration_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RegistrationServer.
-    #[async_trait]
     pub trait Registration: std::marker::Send + std::marker::Sync + 'static {
         /// Describes the plugin.
-        async fn get_info(
+        fn get_info(
             &self,
             request: tonic::Request<super::InfoRequest>,
-        ) -> std::result::Result<tonic::Response<super::PluginInfo>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::PluginInfo>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Tells the plugin whether the kubelet accepted it.
-        async fn notify_registration_status(
+        fn notify_registration_status(
             &self,
             request: tonic::Request<super::RegistrationStatus>,
-        ) -> std::result::Result<
-            tonic::Response<super::RegistrationStatusResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::RegistrationStatusResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Registers a plugin with the kubelet.
     #[derive(Debug)]

@@ -76,23 +76,37 @@ pub mod key_management_service_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with KeyManagementServiceServer.
-    #[async_trait]
     pub trait KeyManagementService: std::marker::Send + std::marker::Sync + 'static {
         /// Reports the plugin's health and the current key. The API server polls it.
-        async fn status(
+        fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::StatusResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Decrypts a ciphertext from `Encrypt`.
-        async fn decrypt(
+        fn decrypt(
             &self,
             request: tonic::Request<super::DecryptRequest>,
-        ) -> std::result::Result<tonic::Response<super::DecryptResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::DecryptResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Encrypts with the current key.
-        async fn encrypt(
+        fn encrypt(
             &self,
             request: tonic::Request<super::EncryptRequest>,
-        ) -> std::result::Result<tonic::Response<super::EncryptResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::EncryptResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Encrypts and decrypts for a Kubernetes API server.
     #[derive(Debug)]

@@ -189,7 +189,6 @@ pub mod spiffe_workload_api_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SpiffeWorkloadApiServer.
-    #[async_trait]
     pub trait SpiffeWorkloadApi: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the FetchX509SVID method.
         type FetchX509SVIDStream: tonic::codegen::tokio_stream::Stream<
@@ -198,13 +197,15 @@ pub mod spiffe_workload_api_server {
             + std::marker::Send
             + 'static;
         /// Every X.509-SVID of the caller, again whenever one changes.
-        async fn fetch_x509svid(
+        fn fetch_x509svid(
             &self,
             request: tonic::Request<super::X509svidRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::FetchX509SVIDStream>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<Self::FetchX509SVIDStream>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Server streaming response type for the FetchX509Bundles method.
         type FetchX509BundlesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::X509BundlesResponse, tonic::Status>,
@@ -212,18 +213,25 @@ pub mod spiffe_workload_api_server {
             + std::marker::Send
             + 'static;
         /// The X.509 bundles that the caller may trust, again whenever one changes.
-        async fn fetch_x509_bundles(
+        fn fetch_x509_bundles(
             &self,
             request: tonic::Request<super::X509BundlesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::FetchX509BundlesStream>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<Self::FetchX509BundlesStream>,
+                tonic::Status,
+            >,
+        > + Send;
         /// One JWT-SVID for each identity of the caller.
-        async fn fetch_jwtsvid(
+        fn fetch_jwtsvid(
             &self,
             request: tonic::Request<super::JwtsvidRequest>,
-        ) -> std::result::Result<tonic::Response<super::JwtsvidResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::JwtsvidResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Server streaming response type for the FetchJWTBundles method.
         type FetchJWTBundlesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::JwtBundlesResponse, tonic::Status>,
@@ -231,21 +239,25 @@ pub mod spiffe_workload_api_server {
             + std::marker::Send
             + 'static;
         /// The JWT bundles that the caller may trust, again whenever one changes.
-        async fn fetch_jwt_bundles(
+        fn fetch_jwt_bundles(
             &self,
             request: tonic::Request<super::JwtBundlesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::FetchJWTBundlesStream>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<Self::FetchJWTBundlesStream>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Whether a JWT-SVID holds for an audience.
-        async fn validate_jwtsvid(
+        fn validate_jwtsvid(
             &self,
             request: tonic::Request<super::ValidateJwtsvidRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ValidateJwtsvidResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ValidateJwtsvidResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Server streaming response type for the FetchWITSVID method.
         type FetchWITSVIDStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WitsvidResponse, tonic::Status>,
@@ -253,13 +265,15 @@ pub mod spiffe_workload_api_server {
             + std::marker::Send
             + 'static;
         /// Every WIT-SVID of the caller (incubating).
-        async fn fetch_witsvid(
+        fn fetch_witsvid(
             &self,
             request: tonic::Request<super::WitsvidRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::FetchWITSVIDStream>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<Self::FetchWITSVIDStream>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Server streaming response type for the FetchWITBundles method.
         type FetchWITBundlesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WitBundlesResponse, tonic::Status>,
@@ -267,13 +281,15 @@ pub mod spiffe_workload_api_server {
             + std::marker::Send
             + 'static;
         /// The WIT bundles that the caller may trust (incubating).
-        async fn fetch_wit_bundles(
+        fn fetch_wit_bundles(
             &self,
             request: tonic::Request<super::WitBundlesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::FetchWITBundlesStream>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<Self::FetchWITBundlesStream>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Identities for the calling process, which is attested by the kernel and presents nothing.
     #[derive(Debug)]

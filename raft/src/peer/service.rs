@@ -46,7 +46,6 @@ impl<M: Machine> PeerService<M> {
     }
 }
 
-#[tonic::async_trait]
 impl<M: Machine> wire::peer_service_server::PeerService for PeerService<M> {
     type AppendStream = Pin<Box<dyn Stream<Item = Result<wire::AppendResponse, Status>> + Send>>;
 

@@ -253,7 +253,6 @@ fn into_response<T>(result: Result<T, Refusal>) -> RpcResult<T> {
     result.map(Response::new).map_err(|refusal| status(&refusal))
 }
 
-#[tonic::async_trait]
 impl MemberService for PeerService {
     type ForwardStreamStream = BoxStream<'static, Result<wire::ForwardResponse, Status>>;
 

@@ -82,8 +82,26 @@ impl ServiceGenerator for Services {
             code.push_str(&methods(&service));
         }
         let tonic = tonic_prost_build::configure().build_transport(false);
-        tonic.build_client(has_client).build_server(has_server).service_generator().generate(service, code);
+        let mut tonic_code = String::new();
+        tonic.build_client(has_client).build_server(has_server).service_generator().generate(service, &mut tonic_code);
+        code.push_str(&without_async_trait(&tonic_code));
     }
+}
+
+/// Rewrites the server traits in tonic's formatted output, so that they are implemented with plain `async fn`.
+///
+/// The lifetime bounds that `async_trait` adds to a method make the compiler prove again that everything in the future
+/// is `Send`, which takes seconds for a future that holds the node.
+fn without_async_trait(code: &str) -> String {
+    let code = code.replace("#[async_trait]", "");
+    // The methods of clients do not match, because they start with `pub`.
+    let mut parts = code.split("  async fn ");
+    let mut rewritten = parts.next().unwrap_or_default().to_owned();
+    for method in parts {
+        rewritten.push_str("  fn ");
+        rewritten.push_str(&method.replacen("->", "-> impl Future<Output =", 1).replacen(';', "> + Send;", 1));
+    }
+    rewritten
 }
 
 /// Returns an implementation of `proto::rpc::Rpc` for each method of `service`.

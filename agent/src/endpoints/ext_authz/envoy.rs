@@ -19,7 +19,6 @@ const OVERWRITE_IF_EXISTS_OR_ADD: i32 = 2;
 /// The `Authorization` service, shared by all connections.
 pub(crate) struct AuthorizationService(pub(crate) Arc<Enforcer>);
 
-#[tonic::async_trait]
 impl Authorization for AuthorizationService {
     async fn check(&self, request: Request<wire::CheckRequest>) -> Result<Response<wire::CheckResponse>, Status> {
         let process = request_peer(&request)?;

@@ -167,7 +167,6 @@ fn unsupported<T>(feature: &str) -> Result<T, Status> {
     Err(Status::unimplemented(format!("this agent issues X.509-SVIDs and JWT-SVIDs, not {feature}")))
 }
 
-#[tonic::async_trait]
 impl<U: Upstream> SpiffeWorkloadApi for WorkloadApi<U> {
     type FetchX509SVIDStream = Stream<wire::X509svidResponse>;
     type FetchX509BundlesStream = Stream<wire::X509BundlesResponse>;

@@ -102,7 +102,6 @@ impl Driver {
     }
 }
 
-#[tonic::async_trait]
 impl Node for Driver {
     async fn node_publish_volume(
         &self,
@@ -142,7 +141,6 @@ impl Node for Driver {
     }
 }
 
-#[tonic::async_trait]
 impl Identity for Driver {
     async fn get_plugin_info(
         &self,
@@ -165,7 +163,6 @@ impl Identity for Driver {
     }
 }
 
-#[tonic::async_trait]
 impl Registration for Driver {
     async fn get_info(
         &self,

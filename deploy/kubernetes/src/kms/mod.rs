@@ -136,7 +136,6 @@ impl Plugin {
     }
 }
 
-#[tonic::async_trait]
 impl KeyManagementService for Plugin {
     async fn status(&self, _request: Request<wire::StatusRequest>) -> Result<Response<wire::StatusResponse>, Status> {
         let mut receiver = self.status.subscribe();

@@ -1,13 +1,13 @@
 //! The gRPC health service (`grpc.health.v1`). Reports `SERVING` while the node is ready; the result is never cached.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::BoxStream;
 use kernel::node::Node;
 use tokio::sync::mpsc;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_server};
@@ -16,25 +16,30 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_server};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The health service of one node.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Health {
-    node: Arc<Node>,
+    /// A closure, because the compiler takes seconds for each `async_trait` method whose future holds the node.
+    is_ready: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Canceled when the node closes its ports.
+    closing: CancellationToken,
 }
 
 impl Health {
     pub(crate) fn service(node: &Arc<Node>) -> health_server::HealthServer<Self> {
-        health_server::HealthServer::new(Self { node: Arc::clone(node) })
+        let closing = node.drain.closing.clone();
+        let node = Arc::clone(node);
+        health_server::HealthServer::new(Self { is_ready: Arc::new(move || node.check_ready().is_ok()), closing })
     }
 
     fn current_status(&self) -> HealthCheckResponse {
-        let status = if self.node.check_ready().is_ok() { ServingStatus::Serving } else { ServingStatus::NotServing };
+        let status = if (self.is_ready)() { ServingStatus::Serving } else { ServingStatus::NotServing };
         HealthCheckResponse { status: status.into() }
     }
 }
 
 #[tonic::async_trait]
 impl health_server::Health for Health {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
+    type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
     /// Ignores the service name: every service reports the health of the whole node.
     async fn check(&self, _request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
@@ -56,7 +61,7 @@ impl health_server::Health for Health {
                 }
                 tokio::select! {
                     () = sender.closed() => return,
-                    () = health.node.drain.closing.cancelled() => return,
+                    () = health.closing.cancelled() => return,
                     () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
             }

@@ -10,8 +10,8 @@ NODE = $(abspath $(or $(CHANCERY_BIN),$(BUILT)/chancery))
 BENCH = $(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench)
 
 # Every build of a profile selects the same packages, so that cargo enables the same features and compiles each library
-# once. Selecting an example gives the libraries the features of the `cargo test` build.
-BUILD_DEV = cargo build --locked --workspace --example values
+# once. In the workspace, tests/shared-build gives the libraries the features of the `cargo test` build.
+BUILD_DEV = cargo build --locked --workspace
 BUILD_OPTIMIZED = cargo build --locked --profile $(PROFILE) --package chancery-cli --package bench --package chaos
 BUILD = $(if $(filter dev,$(PROFILE)),$(BUILD_DEV),$(BUILD_OPTIMIZED))
 BUILD_NODE = $(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
@@ -33,18 +33,23 @@ TEST_VENV = $(TOOLS)/test-venv
 
 ##@ Every change
 
+# Selecting tests/shared-build too gives the libraries the features of the workspace's build, so none is compiled again.
+ONE_CRATE = --package shared-build --package "$$(cargo pkgid --manifest-path $(CRATE)/Cargo.toml)"
 test: ## Test the workspace, or one crate: CRATE=server/state, with an optional filter TEST=aliases
-	cargo test --workspace
+	cargo test --locked $(if $(CRATE),$(ONE_CRATE),--workspace) $(TEST)
 
 check: ## Run the quick check before a commit: format, Clippy and tests/tidy
 	cargo fmt --all --check
+	cargo clippy --locked --workspace --all-targets -- --deny warnings
+	@$(MAKE) --no-print-directory test CRATE=tests/tidy
 
 fix: proto ## Regenerate code, format it, and apply Clippy's fixes
 	cargo fmt --all
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
 proto: ## Regenerate the Rust code after a change to a .proto file or an actions.toml
-	cargo run --quiet --package tidy --bin proto-gen
+	$(BUILD_DEV) --quiet --bin proto-gen
+	target/debug/proto-gen
 
 sdk-python-proto: $(GRPCIO_TOOLS)/installed ## Regenerate the Python SDK after a change to crypto.proto or kms.proto
 	$(GRPCIO_TOOLS)/bin/python sdk/python/codegen/generate.py
@@ -263,7 +268,7 @@ programs: ## Build the chancery, bench and chaos binaries
 # With SIM_PROFILE=dev, this has the flags and features of `.ci/run`, and reuses all its libraries except `raft`.
 sim-build: ## Build the Raft simulation
 	RUSTFLAGS='--cfg tokio_unstable' cargo build --locked --profile $(SIM_PROFILE) --bin sim-raft \
-		--features sim-raft/simulation $(if $(filter dev,$(SIM_PROFILE)),--workspace --example values,--package sim-raft)
+		--features sim-raft/simulation $(if $(filter dev,$(SIM_PROFILE)),--workspace,--package sim-raft)
 
 TEST_PACKAGES = default-jre-headless e2fsprogs faketime iproute2 iptables mount openssh-client openssl softhsm2 strace util-linux
 test-tools: $(TEST_VENV)/installed ## As root on Debian or Ubuntu, install what the ignored tests and the faults need

@@ -75,7 +75,7 @@ async fn destroyed_version_is_refused_and_erased_everywhere() {
 #[ignore = "slow"]
 async fn new_leader_waits_for_removed_node_lease() {
     const LEASE: Duration = Duration::from_secs(15);
-    let mut nodes = Cluster::form_with_lease(3, LEASE).await;
+    let mut nodes = Cluster::form_with_stable_leader_and_lease(3, LEASE).await;
     let leader = nodes.leader().await;
     let removed = (leader + 1) % 3;
     let successor = (leader + 2) % 3;

@@ -109,7 +109,7 @@ fn gauge(metrics: &str, name: &str) -> u64 {
 #[ignore = "slow"]
 async fn many_due_keys_each_rotate_once() {
     let (key_count, period) = key_count_and_period();
-    let cluster = Cluster::form(3).await;
+    let cluster = Cluster::form_with_stable_leader(3).await;
     let client = cluster.client().await;
     create_keys(&client, key_count, period).await;
     let created_at = Instant::now();

@@ -14,7 +14,13 @@ use tonic::Status;
 use types::Reason;
 
 use crate::cluster_membership::transfer_leadership;
-use crate::support::{Cluster, wait_until};
+use crate::support::{Cluster, ClusterOptions, LONG_ELECTION_TIMEOUT, wait_until};
+
+async fn form_with_stable_leader(size: usize) -> Cluster {
+    let election_timeout = Some(LONG_ELECTION_TIMEOUT);
+    let options = ClusterOptions { size, seal: SealKind::Shamir, election_timeout, ..ClusterOptions::default() };
+    Cluster::form_with_options(options).await
+}
 
 async fn set_peer_unseal(cluster: &Cluster, on: bool) {
     let request = wire::SetPeerUnsealRequest { enabled: on, ..Default::default() };
@@ -124,7 +130,7 @@ async fn restarted_voter_is_unsealed_by_peers_when_enabled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow"]
 async fn copied_disk_and_learner_are_denied_root_key() {
-    let mut cluster = Cluster::form_with_seal(3, SealKind::Shamir).await;
+    let mut cluster = form_with_stable_leader(3).await;
     set_peer_unseal(&cluster, true).await;
     let copied = follower(&cluster).await;
     let (reason, text) = expect_refusal(request_root_key_as(&cluster, copied).await);
@@ -179,7 +185,7 @@ async fn copied_disk_and_learner_are_denied_root_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn unseal_from_other_address_needs_single_use_approval() {
     // The node is registered at 127.0.0.2 but calls from 127.0.0.1, as a stolen disk would.
-    let mut cluster = Cluster::form_with_seal(2, SealKind::Shamir).await;
+    let mut cluster = form_with_stable_leader(2).await;
     let moved = cluster.add_node_at([127, 0, 0, 2], SealKind::Shamir).await;
     let client = cluster.client().await;
     cluster.wait_for_voters(&client, 3).await;
@@ -229,7 +235,7 @@ async fn unseal_from_other_address_needs_single_use_approval() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn manually_sealed_node_stays_sealed_across_restart() {
-    let mut cluster = Cluster::form_with_seal(3, SealKind::Shamir).await;
+    let mut cluster = form_with_stable_leader(3).await;
     set_peer_unseal(&cluster, true).await;
     let sealed = follower(&cluster).await;
     let response =

@@ -40,7 +40,7 @@ async fn rejections(nodes: &Cluster, identity: &Identity) -> Vec<Option<Reason>>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
-    let nodes = Cluster::form(3).await;
+    let nodes = Cluster::form_with_stable_leader(3).await;
     let admin = nodes.client().await;
     let agent = enroll_agent(&nodes, &admin, "edge", &[]).await;
     let mut register = entry("default", "api", vec!["unix:uid:1000".to_owned()]);

@@ -160,7 +160,7 @@ async fn wait_until_ready_after(cluster: &Cluster, node: usize, earliest: Instan
 #[ignore = "slow"]
 async fn dead_node_delays_only_fenced_changes() {
     // The follower's lease outlasts every call, so a call that succeeds has not waited for it.
-    let mut cluster = Cluster::form_with_lease(3, 2 * WAIT_TIMEOUT).await;
+    let mut cluster = Cluster::form_with_stable_leader_and_lease(3, 2 * WAIT_TIMEOUT).await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let client = cluster.node_client(leader).await;
@@ -192,7 +192,7 @@ async fn dead_node_delays_only_fenced_changes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow"]
 async fn dead_node_delays_disable_until_lease_expires() {
-    let mut cluster = Cluster::form_with_lease(3, LEASE).await;
+    let mut cluster = Cluster::form_with_stable_leader_and_lease(3, LEASE).await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let client = cluster.node_client(leader).await;

@@ -16,7 +16,7 @@ const KEYS: &str = "https://node/v1/namespaces/default/keys";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn draining_leader_serves_calls_and_closes_their_connections() {
-    let mut cluster = Cluster::form(2).await;
+    let mut cluster = Cluster::form_with_stable_leader(2).await;
     let client = cluster.client().await;
     let leader = cluster.leader().await;
     let connect = async |protocol| TokioIo::new(cluster.connect_tls(leader, protocol, true).await);

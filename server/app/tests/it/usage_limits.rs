@@ -50,7 +50,7 @@ async fn exhaust(client: Client, name: String) -> (u64, Option<Reason>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn nodes_share_usage_limit_until_rotation() {
-    let cluster = Cluster::form(3).await;
+    let cluster = Cluster::form_with_stable_leader(3).await;
     let client = cluster.node_client(0).await;
     let clients = cluster.node_clients().await;
     let name = create_key(
@@ -99,7 +99,7 @@ async fn nodes_share_usage_limit_until_rotation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn key_rotates_by_usage_count_and_records_cause() {
-    let cluster = Cluster::form(3).await;
+    let cluster = Cluster::form_with_stable_leader(3).await;
     let client = cluster.client().await;
     let clients = cluster.node_clients().await;
     let request = kms::CreateKeyRequest { key_id: "orders".into(), rotate_after: limits(1_000), ..Default::default() };

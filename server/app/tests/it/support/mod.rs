@@ -128,6 +128,13 @@ impl Cluster {
         Self::form_with_options(ClusterOptions { size, election_timeout, ..ClusterOptions::default() }).await
     }
 
+    /// Combines [`Self::form_with_stable_leader`] and [`Self::form_with_lease`].
+    pub(crate) async fn form_with_stable_leader_and_lease(size: usize, lease: Duration) -> Self {
+        let election_timeout = Some(LONG_ELECTION_TIMEOUT);
+        let options = ClusterOptions { size, lease: Some(lease), election_timeout, ..ClusterOptions::default() };
+        Self::form_with_options(options).await
+    }
+
     /// Forms a cluster with the given options.
     pub(crate) async fn form_with_options(options: ClusterOptions) -> Self {
         Self::bootstrap(tempfile::tempdir().expect("create temp dir"), options).await

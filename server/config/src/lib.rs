@@ -283,6 +283,9 @@ pub struct Config {
     pub waits_for_token: bool,
     /// The cluster versions that this node supports. No setting changes them. Tests do, to act as another build.
     pub versions: state::SupportedVersions,
+    /// How long an automated response waits for connected agents to acknowledge it, before it is confirmed without
+    /// them. No setting changes it. Tests do.
+    pub acknowledgment_timeout: Duration,
 }
 
 /// Resolved backup settings.
@@ -594,6 +597,7 @@ impl Config {
             join_as_learner: false,
             waits_for_token: false,
             versions: state::SupportedVersions::CURRENT,
+            acknowledgment_timeout: Duration::from_secs(5),
         })
     }
 }

@@ -22,8 +22,6 @@ use crate::metrics::SecurityMetrics;
 
 /// How often the nodes are asked for acknowledgments while a response waits for some.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A response is confirmed without the connected agents that have not acknowledged it within this time.
-const ACKNOWLEDGMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reconciles the responses until the node is sealed or stopped.
 pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>, enforcement: EnforcementSource) {
@@ -31,7 +29,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>, enforcemen
         tokio::select! {
             () = unsealed.stop.cancelled() => return,
             () = start_and_expire(&node, &unsealed) => {}
-            () = confirm(&unsealed, enforcement) => {}
+            () = confirm(&node, &unsealed, enforcement) => {}
         }
     }
 }
@@ -61,7 +59,7 @@ async fn start_and_expire(node: &Node, unsealed: &UnsealedNode) {
 }
 
 /// Fences the active responses and confirms those that agents have acknowledged, while this node is the leader.
-async fn confirm(unsealed: &UnsealedNode, enforcement: EnforcementSource) {
+async fn confirm(node: &Node, unsealed: &UnsealedNode, enforcement: EnforcementSource) {
     let mut fenced = 0;
     let mut deadlines = BTreeMap::<FindingId, Instant>::new();
     while unsealed.is_leader() {
@@ -84,7 +82,7 @@ async fn confirm(unsealed: &UnsealedNode, enforcement: EnforcementSource) {
         }
         let agents = enforcement(unsealed).await;
         for (id, row) in waiting {
-            let deadline = *deadlines.entry(id).or_insert_with(|| Instant::now() + ACKNOWLEDGMENT_TIMEOUT);
+            let deadline = *deadlines.entry(id).or_insert_with(|| Instant::now() + node.config.acknowledgment_timeout);
             let late = late_agents(&agents, row, state.sequence_at(row.revision));
             if let Some(agent) = late.first() {
                 if Instant::now() < deadline {

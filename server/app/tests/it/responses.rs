@@ -80,8 +80,6 @@ async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
 
     let response = responses(&admin).await.pop().expect("has a response");
     assert_eq!((response.subject.as_str(), response.state.as_str()), (API, "active"));
-    let seconds = |time: Option<prost_types::Timestamp>| time.expect("is set").seconds;
-    assert!(seconds(response.effective_time) - seconds(response.create_time) < 5, "it must not wait for the timeout");
     assert_eq!(rejections(&nodes, &identity).await, [Some(Reason::CredentialRejected); 3]);
     let refused = Workload::issue(&agent).await.err().and_then(|error| error.reason());
     assert_eq!(refused, Some(Reason::PermissionDenied));

@@ -114,6 +114,8 @@ impl Node {
         }
         let mut resolved = Config::resolve(settings).expect("complete");
         resolved.drain_period = 2 * super::WAIT_TIMEOUT;
+        // A response that is confirmed during a test has been acknowledged by the agents.
+        resolved.acknowledgment_timeout = 2 * super::WAIT_TIMEOUT;
         // A slow sync on a busy machine must not count as a hung disk, which refuses calls and moves the leader.
         resolved.raft.disk_timeout = super::WAIT_TIMEOUT;
         if let Some(timeout) = self.election_timeout {

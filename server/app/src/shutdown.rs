@@ -11,8 +11,8 @@ use types::Reason;
 
 use crate::limits::CALL_TIMEOUT;
 
-/// Timeout for transferring leadership during shutdown.
-const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for transferring leadership during shutdown, unless the election timeout is longer.
+const LEADERSHIP_TRANSFER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// How often a draining leader looks for a successor while it has none.
 const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long calls in flight may take once the ports have closed. After a drain, they get up to `CALL_TIMEOUT`.
@@ -82,7 +82,8 @@ async fn step_down(node: &Node) -> StepDown {
         return StepDown::Finished;
     }
     unsealed.raft.set_elections_enabled(false);
-    match timeout(LEADERSHIP_TRANSFER_TIMEOUT, transfer_leadership(node, &unsealed, None)).await {
+    let transfer_timeout = node.config.raft.election_timeout.max(LEADERSHIP_TRANSFER_TIMEOUT_MIN);
+    match timeout(transfer_timeout, transfer_leadership(node, &unsealed, None)).await {
         Ok(Ok(new_leader)) => tracing::info!(%new_leader, "transferred leadership before stopping"),
         Ok(Err(refusal)) if refusal.reason == Reason::PreconditionFailed => {
             tracing::debug!(%refusal, "no other node can lead yet");

@@ -177,20 +177,17 @@ async fn restarted_node_follows_leader_that_joined_meanwhile() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn stopping_leader_transfers_leadership_first() {
-    let mut cluster = Cluster::form(3).await;
-    // A busy machine can make a transfer time out. Without transfers, no attempt would find a new leader at once.
-    for attempt in 1.. {
-        let leader = cluster.leader().await;
-        let other = cluster.client_with_cached_trust((leader + 1) % 3).await;
-        cluster.stop(leader).await;
-        let status = other.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
-        if status.leader != 0 && status.leader != leader as u64 + 1 {
-            break;
-        }
-        assert!(attempt < 4, "leadership should move without an election timeout");
-        cluster.start(leader).await;
-        cluster.wait_caught_up(leader).await;
+    let mut cluster = Cluster::form_with_stable_leader(3).await;
+    let leader = cluster.leader().await;
+    let others = [cluster.node_client((leader + 1) % 3).await, cluster.node_client((leader + 2) % 3).await];
+    cluster.stop(leader).await;
+    // Only the successor is sure to know already that it leads.
+    let mut leaders = Vec::new();
+    for other in &others {
+        leaders.push(other.cluster().status(wire::GetStatusRequest {}).await.expect("get status").leader);
     }
+    let has_moved = leaders.iter().any(|id| ![0, leader as u64 + 1].contains(id));
+    assert!(has_moved, "leadership should move without an election timeout: {leaders:?}");
     cluster.stop_all().await;
 }
 

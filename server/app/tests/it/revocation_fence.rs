@@ -264,24 +264,15 @@ async fn new_leader_waits_for_leases_of_predecessor() {
 /// A node that is sealed or shuts down cleanly holds no lease, so the fence does not wait for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn fence_skips_cleanly_stopped_node() {
-    let mut cluster = Cluster::form(3).await;
-    // A node has only a second to return its lease, and a new leader does not know that it has.
-    for attempt in 1.. {
-        let leader = cluster.leader().await;
-        let client = cluster.node_client(leader).await;
-        let follower = (leader + 1) % 3;
-        // The encryption shows that the follower holds a lease.
-        let (name, _) = create_key_and_encrypt(&cluster.node_client(follower).await, &format!("key-{attempt}")).await;
-        cluster.stop(follower).await;
-        let started = Instant::now();
-        disable(&client, &name).await.expect("disables");
-        if started.elapsed() < Duration::from_secs(8) {
-            break;
-        }
-        assert!(attempt < 3, "took {:?}", started.elapsed());
-        cluster.start(follower).await;
-        cluster.wait_caught_up(follower).await;
-    }
+    // The follower's lease outlasts every call, so a call that succeeds has not waited for it.
+    let mut cluster = Cluster::form_with_stable_leader_and_lease(3, 2 * WAIT_TIMEOUT).await;
+    let leader = cluster.leader().await;
+    let client = cluster.node_client(leader).await;
+    let follower = (leader + 1) % 3;
+    // The encryption shows that the follower holds a lease.
+    let (name, _) = create_key_and_encrypt(&cluster.node_client(follower).await, "orders").await;
+    cluster.stop(follower).await;
+    disable(&client, &name).await.expect("disables");
     cluster.stop_all().await;
 }
 

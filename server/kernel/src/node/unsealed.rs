@@ -48,8 +48,8 @@ const LEADER_RETRY_DELAY: Duration = Duration::from_millis(5);
 /// Maximum time to wait for background tasks to finish when the node is sealed or stopped.
 const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout for returning the lease to the leader.
-const LEASE_RETURN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for returning the lease to the leader, unless the election timeout is longer.
+const LEASE_RETURN_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// Everything that a node has only while it is unsealed.
 #[derive(Debug)]
@@ -66,6 +66,8 @@ pub struct UnsealedNode {
     pub keyring: Arc<Keyring>,
     /// The lease that allows this node to serve and sign.
     pub lease: Lease,
+    /// Timeout for returning the lease to the leader.
+    lease_return_timeout: Duration,
     /// The leases of other nodes, tracked while this node is the leader. A revocation is acknowledged only once each
     /// lease holder has applied it or its lease has expired.
     pub(crate) fences: LeaseTracker,
@@ -195,6 +197,7 @@ impl UnsealedNode {
             versions: node.config.versions,
             keyring,
             lease: Lease::default(),
+            lease_return_timeout: node.config.raft.election_timeout.max(LEASE_RETURN_TIMEOUT_MIN),
             fences: LeaseTracker::default(),
             revocation_gate: RevocationGate::default(),
             proposals: ProposalQueue::default(),
@@ -561,7 +564,7 @@ impl UnsealedNode {
             leader.renew_lease(request).await
         };
         // Best effort. If a message is lost, revocations wait for the lease to expire.
-        let result = tokio::time::timeout(LEASE_RETURN_TIMEOUT, Box::pin(returned)).await;
+        let result = tokio::time::timeout(self.lease_return_timeout, Box::pin(returned)).await;
         tracing::debug!(?result, "returned the lease to the leader");
     }
 

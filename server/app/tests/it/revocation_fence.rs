@@ -14,11 +14,9 @@ use std::time::{Duration, Instant};
 use crate::support::keys::{create_key, decrypt_request, disable_request, encrypt, get_key, rotate};
 use crate::support::{Cluster, WAIT_TIMEOUT, wait_until};
 use chancery_client::{Client, Error};
-use crypto::sign::P256Signer;
-use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
-use types::Reason;
+use types::{NodeId, Reason};
 
 /// Lease duration for the tests that wait for a lease to expire. Nodes renew it after a third of that time.
 const LEASE: Duration = Duration::from_secs(15);
@@ -80,25 +78,15 @@ async fn rotate_until(client: Client, n: u32, stop: Arc<AtomicBool>) {
     }
 }
 
-/// While all nodes are up, the leader asks them whether they have applied a change. If it waited for their leases to
-/// be renewed or to expire, most first attempts would return `PROPAGATION_PENDING`. A stalled node causes a few.
+/// While all nodes are up, the leader asks them whether they have applied a change, and does not wait for their leases
+/// to be renewed or to expire.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn fence_does_not_wait_for_leases_when_all_nodes_are_up() {
-    let cluster = Cluster::form(3).await;
-    let leader = cluster.leader().await;
-    let client = cluster.node_client(leader).await;
-    let (name, _) = create_key_and_encrypt(&client, "orders").await;
-    let mut failures = Vec::new();
-    for _ in 0..10 {
-        let request_id = chancery_client::api::request_id();
-        let request = kms::DisableKeyRequest { name: name.clone(), request_id, ..Default::default() };
-        if let Err(failure) = raw_disable(&cluster, leader, &request).await {
-            failures.push(failure);
-            assert!(failures.len() <= 2, "{failures:?}");
-            client.keys().disable(request).await.expect("disables");
-        }
-        enable(&client, &name).await;
-    }
+    // No lease is renewed before the call's deadline.
+    let cluster = Cluster::form_with_stable_leader_and_lease(3, 6 * WAIT_TIMEOUT).await;
+    let client = cluster.node_client(cluster.leader().await).await;
+    let name = create_key(&client, "orders").await;
+    disable(&client, &name).await.expect("disables");
     cluster.stop_all().await;
 }
 
@@ -219,9 +207,16 @@ async fn dead_node_delays_disable_until_lease_expires() {
     let elapsed = killed_at.elapsed();
     assert!(Instant::now() >= earliest_expiry, "fence completed after {elapsed:?}, before the lease had expired");
     // The lease is now known to have expired, so the next fence does not wait.
-    let started = Instant::now();
-    enroll_and_revoke_operator(&client).await;
-    assert!(started.elapsed() < LEASE * 2 / 3, "took {:?}", started.elapsed());
+    enable(&client, &name).await;
+    let request = kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..request };
+    let dead_node = NodeId(follower as u64 + 1).to_string();
+    wait_until("the next fence to complete", || async {
+        let Err(status) = cluster.channel(leader).unary(request.clone()).await else { return true };
+        // A pending fence names the nodes that it waits for.
+        assert!(!status.message().contains(&dead_node), "{status}");
+        false
+    })
+    .await;
     cluster.stop_all().await;
 }
 
@@ -274,15 +269,6 @@ async fn fence_skips_cleanly_stopped_node() {
     cluster.stop(follower).await;
     disable(&client, &name).await.expect("disables");
     cluster.stop_all().await;
-}
-
-async fn enroll_and_revoke_operator(client: &Client) {
-    let signer = P256Signer::generate();
-    let enroll =
-        wire::EnrollOperatorRequest { operator_id: "bob".into(), spki: signer.spki_der(), ..Default::default() };
-    client.operators().enroll(enroll).await.expect("enrolls");
-    let revoke = wire::RevokeOperatorRequest { name: "operators/bob".into(), ..Default::default() };
-    client.operators().revoke(revoke).await.expect("revokes");
 }
 
 /// Sends one disable request without client retries. On failure, returns the gRPC code and the error reason.

@@ -286,6 +286,9 @@ pub struct Config {
     /// How long an automated response waits for connected agents to acknowledge it, before it is confirmed without
     /// them. No setting changes it. Tests do.
     pub acknowledgment_timeout: Duration,
+    /// How long one request waits for a fence before it fails with `PROPAGATION_PENDING`. Clients retry to keep
+    /// waiting. No setting changes it. Tests do.
+    pub fence_timeout: Duration,
 }
 
 /// Resolved backup settings.
@@ -598,6 +601,7 @@ impl Config {
             waits_for_token: false,
             versions: state::SupportedVersions::CURRENT,
             acknowledgment_timeout: Duration::from_secs(5),
+            fence_timeout: Duration::from_millis(1_500),
         })
     }
 }

@@ -101,7 +101,7 @@ fn reply<T>(result: Result<Response<T>, Status>) -> Result<T, Reason> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn login_works_on_every_node_until_logout() {
-    let nodes = Cluster::form(3).await;
+    let nodes = Cluster::form_with_long_fence_timeout(3).await;
     let client = nodes.client().await;
     let leader = nodes.leader().await;
     let [follower, other] = [1, 2].map(|offset| Api(nodes.channel((leader + offset) % 3)));

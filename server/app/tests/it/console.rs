@@ -138,7 +138,7 @@ async fn check_key_limits(admin: &JsonClient, post: impl AsyncFn(&str, &str) -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn login_link_starts_one_audited_session_on_every_node() {
-    let cluster = Cluster::form(2).await;
+    let cluster = Cluster::form_with_long_fence_timeout(2).await;
     let leader = cluster.leader().await;
     let follower = 1 - leader;
     for node in [leader, follower] {

@@ -101,7 +101,7 @@ async fn create(http: Http<'_>, token: &str, collection: &str, resource: Value) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn deactivation_ends_access_on_every_node() {
-    let cluster = Cluster::form(3).await;
+    let cluster = Cluster::form_with_long_fence_timeout(3).await;
     let client = cluster.client().await;
     let corp = Provider::new("corp");
     let token = corp.register(&client, "").await;

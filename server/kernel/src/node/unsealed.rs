@@ -71,6 +71,8 @@ pub struct UnsealedNode {
     /// The leases of other nodes, tracked while this node is the leader. A revocation is acknowledged only once each
     /// lease holder has applied it or its lease has expired.
     pub(crate) fences: LeaseTracker,
+    /// How long one request waits for a fence.
+    pub(super) fence_timeout: Duration,
     /// Keeps revocations that need no role from making other changes conflict.
     pub revocation_gate: RevocationGate,
     /// Gives each tenant a share of the changes in flight.
@@ -199,6 +201,7 @@ impl UnsealedNode {
             lease: Lease::default(),
             lease_return_timeout: node.config.raft.election_timeout.max(LEASE_RETURN_TIMEOUT_MIN),
             fences: LeaseTracker::default(),
+            fence_timeout: node.config.fence_timeout,
             revocation_gate: RevocationGate::default(),
             proposals: ProposalQueue::default(),
             ca_keys,

@@ -62,6 +62,8 @@ pub(crate) struct ClusterOptions {
     pub(crate) lease: Option<Duration>,
     /// Election timeout of every node, if not the default.
     pub(crate) election_timeout: Option<Duration>,
+    /// How long a call waits for a fence, if not the default.
+    pub(crate) fence_timeout: Option<Duration>,
 }
 
 impl Default for ClusterOptions {
@@ -83,6 +85,7 @@ impl Default for ClusterOptions {
             configure_audit: |_| {},
             lease: None,
             election_timeout: None,
+            fence_timeout: None,
         }
     }
 }
@@ -135,6 +138,15 @@ impl Cluster {
         Self::form_with_options(options).await
     }
 
+    /// Like [`Self::form_with_stable_leader`], but a slow node does not make a call fail with `PROPAGATION_PENDING`.
+    /// Use it to make fenced changes without retries.
+    pub(crate) async fn form_with_long_fence_timeout(size: usize) -> Self {
+        let election_timeout = Some(LONG_ELECTION_TIMEOUT);
+        let fence_timeout = Some(WAIT_TIMEOUT);
+        Self::form_with_options(ClusterOptions { size, election_timeout, fence_timeout, ..ClusterOptions::default() })
+            .await
+    }
+
     /// Forms a cluster with the given options.
     pub(crate) async fn form_with_options(options: ClusterOptions) -> Self {
         Self::bootstrap(tempfile::tempdir().expect("create temp dir"), options).await
@@ -161,6 +173,7 @@ impl Cluster {
             configure_audit,
             lease,
             election_timeout,
+            fence_timeout,
         } = options;
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/root", now()).expect("build client identity");
@@ -176,6 +189,7 @@ impl Cluster {
             node.limits = limits.clone();
             node.configure_audit = configure_audit;
             node.election_timeout = election_timeout;
+            node.fence_timeout = fence_timeout;
             node
         };
         let nodes = (1..=size).map(node).collect();
@@ -315,6 +329,7 @@ impl Cluster {
         let mut node = Node::new(self.temp_dir.path().join(format!("node-{}", index + 1)), seal);
         node.backup = self.nodes[0].backup.clone();
         node.election_timeout = self.nodes[0].election_timeout;
+        node.fence_timeout = self.nodes[0].fence_timeout;
         configure(&mut node);
         node.start(Some(create_join_token(&client).await));
         self.nodes.push(node);

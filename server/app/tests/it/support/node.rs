@@ -29,6 +29,7 @@ pub(super) struct Node {
     pub(super) limits: LimitValues,
     pub(super) configure_audit: fn(&mut AuditConfig),
     pub(super) election_timeout: Option<Duration>,
+    pub(super) fence_timeout: Option<Duration>,
     /// Whether the node joins as a learner.
     pub(super) learner: bool,
     pub(super) versions: state::SupportedVersions,
@@ -69,6 +70,7 @@ impl Node {
             limits: LimitValues::new(),
             configure_audit: |_| {},
             election_timeout: None,
+            fence_timeout: None,
             learner: false,
             versions: state::SupportedVersions::CURRENT,
             peer_ip,
@@ -120,6 +122,9 @@ impl Node {
         resolved.raft.disk_timeout = super::WAIT_TIMEOUT;
         if let Some(timeout) = self.election_timeout {
             resolved.raft.election_timeout = timeout;
+        }
+        if let Some(timeout) = self.fence_timeout {
+            resolved.fence_timeout = timeout;
         }
         resolved.limits.extend(self.limits.clone());
         (self.configure_audit)(&mut resolved.audit);

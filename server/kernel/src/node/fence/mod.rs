@@ -20,9 +20,6 @@ use crate::common::grpc_status::refusal;
 use crate::common::trace;
 use crate::node::unsealed::{ProposalError, UnsealedNode};
 
-/// How long one request waits for a fence before returning [`Reason::PropagationPending`]. Clients retry to keep
-/// waiting.
-const FENCE_WAIT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long one `AwaitApplied` call waits for a node to apply an entry before it is repeated.
 const AWAIT_APPLIED_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay before polling a node again.
@@ -65,7 +62,7 @@ impl UnsealedNode {
     /// Returns [`Reason::PropagationPending`] on timeout, or `NotLeader` if this node is no longer the leader.
     pub async fn fence(&self, index: u64, fence_term: FenceTerm) -> Result<(), ProposalError> {
         let _span = trace::child("fence");
-        let deadline = Instant::now() + FENCE_WAIT_TIMEOUT;
+        let deadline = Instant::now() + self.fence_timeout;
         let min_term = match fence_term {
             FenceTerm::AtLeast(term) => term,
             FenceTerm::Confirmed => {

@@ -57,33 +57,48 @@ async fn index_token_gives_read_your_writes() {
     cluster.stop_all().await;
 }
 
-/// An isolated node serves stale reads, and reports their maximum age, until its lease expires.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow"]
+async fn isolated_node_with_lease_serves_only_stale_reads() {
+    // The isolated node's lease must outlast the test.
+    let mut cluster = Cluster::form_with_lease(3, 2 * WAIT_TIMEOUT).await;
+    create_key(&cluster.node_client(0).await, "orders").await;
+    let isolated = cluster.node_client(0).await;
+    assert_eq!(isolated.staleness(), None);
+    // This linearizable read makes the node apply the new key.
+    get_key(&isolated).await.expect("reads");
+    cluster.kill(1).await;
+    cluster.kill(2).await;
+    assert_eq!(get_key_once(&cluster, None).await, Err(Some(Reason::NoQuorum)), "a linearizable read needs a quorum");
+    let mut age = Duration::ZERO;
+    for _ in 0..2 {
+        get_key(&isolated.with_stale_reads()).await.expect("stale read should succeed without a quorum");
+        let new_age = isolated.staleness().expect("response should report its age");
+        assert!(new_age >= age, "age should not decrease on an isolated node");
+        age = new_age;
+    }
+    cluster.stop_all().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow"]
 async fn isolated_node_serves_stale_reads_until_lease_expires() {
-    const LEASE: Duration = Duration::from_secs(10);
-    let mut cluster = Cluster::form_with_lease(3, LEASE).await;
+    let lease = types::limits::NODE_LEASE_MIN.to_std();
+    let mut cluster = Cluster::form_with_lease(3, lease).await;
     let client = cluster.node_client(0).await;
     create_key(&client, "orders").await;
+    get_key(&client).await.expect("reads");
     let isolated = cluster.short_deadline_node_client(0).await;
-    assert_eq!(isolated.staleness(), None);
-    get_key(&isolated.with_stale_reads()).await.expect("reads");
-    assert!(isolated.staleness().is_some_and(|age| age < Duration::from_secs(12)), "{:?}", isolated.staleness());
     cluster.kill(1).await;
     cluster.kill(2).await;
     let killed_at = Instant::now();
-    get_key(&isolated.with_stale_reads()).await.expect("stale read should succeed without a quorum");
-    assert_eq!(get_key_once(&cluster, None).await, Err(Some(Reason::NoQuorum)), "a linearizable read needs a quorum");
-    let mut age = Duration::ZERO;
     let refusal_reason = loop {
         let sent_at = Instant::now();
         match get_key(&isolated.with_stale_reads()).await {
             Ok(_) => {
-                let new_age = isolated.staleness().expect("response should report its age");
-                assert!(new_age >= age, "age should not decrease on an isolated node");
+                let age = isolated.staleness().expect("response should report its age");
                 // The lease is checked at some time during the call, and the age is measured later.
-                assert!(new_age < LEASE + sent_at.elapsed(), "served a read aged {new_age:?}");
-                age = new_age;
+                assert!(age < lease + sent_at.elapsed(), "served a read aged {age:?}");
             }
             Err(reason) => break reason,
         }

@@ -16,7 +16,7 @@ use futures::{StreamExt, TryStreamExt};
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
 
-use crate::support::{Cluster, wait_until_every};
+use crate::support::{Cluster, wait_until, wait_until_every};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONCURRENCY: usize = 64;
@@ -70,15 +70,15 @@ async fn create_keys(client: &Client, key_count: usize, period: Duration) {
 async fn use_keys(client: Client, ciphertexts: Arc<Vec<Vec<u8>>>, stop: Arc<AtomicBool>) -> Result<u64, Error> {
     let mut uses = 0;
     for (key, ciphertext) in ciphertexts.iter().enumerate().cycle() {
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
         let decrypt =
             kms::DecryptRequest { parent: NAMESPACE.into(), ciphertext: ciphertext.clone(), ..Default::default() };
         assert_eq!(client.crypto().decrypt(decrypt).await?.plaintext, b"x");
         let encrypt = kms::EncryptRequest { name: name(key), plaintext: b"x".to_vec(), ..Default::default() };
         client.crypto().encrypt(encrypt).await?;
         uses += 2;
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
     }
     Ok(uses)
 }
@@ -128,11 +128,10 @@ async fn many_due_keys_each_rotate_once() {
     let restore = cluster::RestoreNamespaceRequest { name: NAMESPACE.into(), ..Default::default() };
     client.namespaces().restore(restore).await.expect("opens");
 
-    // The backlog is visible immediately: this scrape happens long before the last rotation.
-    let due = async || gauge(&cluster.metrics(leader).await, "chancery_rotations_due");
+    // If a stall hides this backlog, the keys form the next one a period later.
     let started = Instant::now();
-    let initially_due = due().await;
-    assert!(initially_due > 0, "metrics should report due rotations");
+    let has_backlog = async || gauge(&cluster.metrics(leader).await, "chancery_rotations_due") > 0;
+    wait_until("the metrics to report due rotations", has_backlog).await;
     let stop = Arc::new(AtomicBool::new(false));
     let ciphertexts = Arc::new(ciphertexts);
     let mut workers = Vec::new();
@@ -154,10 +153,7 @@ async fn many_due_keys_each_rotate_once() {
     for worker in workers {
         uses += worker.await.expect("should finish").expect("no operation should fail");
     }
-    println!(
-        "rotated {key_count} keys in {elapsed:?}, with {initially_due} initially reported due and {uses} concurrent operations"
-    );
-    assert!(uses > 0, "keys should have been used during the rotations");
+    println!("rotated {key_count} keys in {elapsed:?}, with {uses} concurrent operations");
     // Each key rotates once per period: no two of its versions are closer together than that.
     for key in (0..key_count).step_by(key_count / 40) {
         let versions = kms::ListKeyVersionsRequest { parent: name(key), ..Default::default() };

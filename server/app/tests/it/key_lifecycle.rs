@@ -110,8 +110,11 @@ async fn destruction_completes_once_despite_leader_crashes() {
 
     let request =
         kms::DestroyKeyRequest { request_id: chancery_client::api::request_id(), ..destroy_request(&name, 0) };
+    let requested_at = crate::support::now().as_unix_seconds().cast_signed();
     let scheduled = client.keys().destroy(request.clone()).await.expect("schedule destruction");
-    assert!(scheduled.scheduled_destroy_time.is_some() && scheduled.destroy_time.is_none(), "{scheduled:?}");
+    // A slow response can show the key after its waiting period.
+    let due = scheduled.destroy_time.or(scheduled.scheduled_destroy_time);
+    assert!(due.is_some_and(|due| due.seconds > requested_at), "{scheduled:?}");
     let first = kill_leader(&mut cluster).await;
     wait_until("the next leader to destroy the key", async || erased_node_count(&client, &name).await.is_some()).await;
     // No node has erased the key yet, because erasure takes at least a second.

@@ -663,6 +663,8 @@ impl Cluster {
         let (stop, task) = self.nodes[index].running.take().expect("runs");
         stop.cancel();
         task.await.expect("should finish").expect("node should exit cleanly");
+        // Leftover tasks could keep the peer port open, and calls to it would wait for their timeouts.
+        self.nodes[index].kill();
     }
 
     /// Changes a node's backup settings, from its next start.

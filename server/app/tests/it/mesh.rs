@@ -200,8 +200,17 @@ async fn node_without_lease_ends_mesh_streams_but_shows_its_status() {
     let (address, _) = nodes.api_endpoint(0);
     let agent = agent.for_address(&address).expect("is a node");
     let client = client.for_address(&address).expect("is a node");
-    let mut stream = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
-    next_changes(&mut stream).await.expect("is open");
+    // A stall can outlast the short lease, and end a stream before its first message.
+    let opened = async {
+        loop {
+            let mut stream = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
+            match next_changes(&mut stream).await {
+                Ok(_) => return stream,
+                Err(error) => assert_eq!(error.reason(), Some(Reason::NodeNotReady)),
+            }
+        }
+    };
+    let mut stream = timeout(WAIT_TIMEOUT, opened).await.expect("a stream stays open");
     nodes.stop(1).await;
     let until_error = async {
         loop {

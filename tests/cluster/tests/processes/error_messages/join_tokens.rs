@@ -7,7 +7,9 @@ use transport::join_token::JoinToken;
 use types::Time;
 
 use super::ErrorTranscript;
-use crate::support::{Cluster, ClusterSpec, Node, Operator, create_join_token, seconds, status, wait_until};
+use crate::support::{
+    Cluster, ClusterSpec, Node, Operator, create_expiring, create_join_token, seconds, status, wait_until,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn used_expired_and_foreign_tokens_are_rejected() {
@@ -26,11 +28,10 @@ async fn used_expired_and_foreign_tokens_are_rejected() {
     let request = cluster::CreateJoinTokenRequest {
         kind: cluster::JoinTokenKind::Agent.into(),
         agent_id: "late".into(),
-        // Long enough that the token does not expire during creation on a busy machine.
-        ttl: Some(seconds(5)),
+        ttl: Some(seconds(2)),
         ..Default::default()
     };
-    let expiring_token = root.cluster().create_join_token(request).await.expect("should create a join token").token;
+    let expiring_token = create_expiring(async || root.cluster().create_join_token(request.clone()).await).await.token;
     let expires = JoinToken::parse(&expiring_token).expect("join token should parse").expires;
     wait_until("cluster time to pass the token's expiry", async || {
         let time = status(&root).await.and_then(|status| status.cluster_time);

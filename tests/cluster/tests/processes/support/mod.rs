@@ -149,7 +149,8 @@ impl Cluster {
             ttl: ttl_secs.map(seconds),
             ..Default::default()
         };
-        self.client().await.operators().enroll(request).await.expect("enrolls");
+        let operators = self.client().await.operators();
+        create_expiring(async || operators.enroll(request.clone()).await).await;
         operator.save_profile(self.id, self.key_hash, &self.nodes);
         operator
     }
@@ -267,4 +268,13 @@ pub(crate) const fn seconds(seconds: i64) -> prost_types::Duration {
 pub(crate) fn write_private_file(path: PathBuf, content: &str) -> PathBuf {
     transport::private_file::write(&path, content.as_bytes()).expect("writes");
     path
+}
+
+/// Creates something with a short lifetime. The cluster refuses it, and changes nothing, if a stall outlasts that.
+pub(crate) async fn create_expiring<T>(create: impl AsyncFn() -> Result<T, chancery_client::Error>) -> T {
+    let created = launcher::wait_for("a change to be applied before it expires", async || match create().await {
+        Err(error) if error.to_string().contains("which is in the past") => None,
+        result => Some(result),
+    });
+    must(created.await).expect("creates")
 }

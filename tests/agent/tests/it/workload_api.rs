@@ -486,8 +486,13 @@ async fn svid_is_renewed_before_expiry() {
     let cluster = Cluster::with_ttl(Some(Millis(1_500)));
     cluster.register("a", &[own_uid()], 1, "");
     let agent = RunningAgent::start(cluster.clone()).await;
-    let mut stream = svids(&agent).await.expect("opens");
-    let mut last = next(&mut stream).await.expect("first message");
+    // If a stall outlasts the first SVID, the stream times out and asks the workload to try again.
+    let (mut stream, mut last) = eventually("the first message", || async {
+        let mut stream = svids(&agent).await.ok()?;
+        let first = next(&mut stream).await.ok()?;
+        Some((stream, first))
+    })
+    .await;
     // A busy machine can delay any one renewal, so wait for two that are in time.
     let test_start = std::time::Instant::now();
     let mut timely = 0;

@@ -9,15 +9,15 @@ use std::process::Stdio;
 use crate::support::{ClusterSpec, Node, command, files_under, wait_until};
 
 /// A private copy of a baseline, and a node to open it with.
-struct Baseline {
+pub(crate) struct Baseline {
     name: String,
-    node: Node,
-    dir: tempfile::TempDir,
+    pub(crate) node: Node,
+    pub(crate) dir: tempfile::TempDir,
 }
 
 impl Baseline {
     /// Copies a baseline, and restores the private file modes that Git does not keep.
-    fn copy(source: &Path) -> Self {
+    pub(crate) fn copy(source: &Path) -> Self {
         let name = source.file_name().expect("has a name").to_string_lossy().into_owned();
         let dir = tempfile::tempdir().expect("creates a directory");
         for file in files_under(source) {
@@ -30,11 +30,12 @@ impl Baseline {
         Self { name, node: Node::new(dir.path(), 1, ClusterSpec::with_nodes(1)), dir }
     }
 
-    /// Runs a command line in the copy, and returns its standard output.
-    fn run(&self, line: &str) -> String {
+    /// Runs a command line in the copy with the node's environment, and returns its standard output.
+    pub(crate) fn run(&self, line: &str) -> String {
         let output = command()
             .args(line.split_whitespace())
             .current_dir(self.dir.path())
+            .envs(&self.node.config.env)
             .env("CHANCERY_ADDR", self.node.api_address().to_string())
             .env("CHANCERY_CREDENTIALS", self.dir.path().join("rescue"))
             .env("CHANCERY_TIMEOUT", launcher::cli_timeout())
@@ -47,7 +48,7 @@ impl Baseline {
         stdout.into_owned()
     }
 
-    fn read(&self, name: &str) -> String {
+    pub(crate) fn read(&self, name: &str) -> String {
         std::fs::read_to_string(self.dir.path().join(name)).expect("reads")
     }
 
@@ -107,8 +108,13 @@ impl Baseline {
 async fn backups_restore_and_released_data_directories_open() {
     for entry in Path::new(env!("CARGO_MANIFEST_DIR")).join("../baseline").read_dir().expect("lists") {
         let entry = entry.expect("lists");
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // These have other files, and their own tests in `full_backup.rs`.
+        if name.starts_with("backup-") {
+            continue;
+        }
         check_backup(Baseline::copy(&entry.path())).await;
-        if entry.file_name().to_string_lossy().starts_with("release-") {
+        if name.starts_with("release-") {
             check_data_directory(Baseline::copy(&entry.path())).await;
         }
     }

@@ -1,0 +1,4 @@
+# yaml-language-server: $schema=../chancery.schema.json
+kind: ApiNames
+names:
+  - kms.example.org

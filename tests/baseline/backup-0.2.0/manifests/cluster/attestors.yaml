@@ -1,0 +1,36 @@
+# yaml-language-server: $schema=../chancery.schema.json
+kind: Attestor
+name: ec2
+conditions:
+  - accountId=123456789012
+  - instanceId={id}
+agent_id: ec2-{id}
+allowed_namespaces:
+  - namespaces/default
+aws:
+  certificates:
+    - MIIC+jCCAeKgAwIBAgIUd0O/ck4wVKA8r7KEtWxHTgfoyzkwDQYJKoZIhvcNAQELBQAwEzERMA8GA1UEAwwITWFjaGluZXMwIhgPMjA3OTEyMDIwMDAxMDRaGA8yMDg5MTIyOTAwMDEwNFowEzERMA8GA1UEAwwITWFjaGluZXMwggEiMA0GCSqGSIb3DQEBAQUAA4IBDwAwggEKAoIBAQDJKTqtmWVTVmjyn6ZkKeHG8S/N15qRp4JvY57rtE62R+qRjRzaxMQzC1DAJPUzSf2HZi9o4AzUyNi5ylUljyPpUJx1Ha2qNrsHb/E4lHz3VNBh69M7U5HAouhf2KUjZrk3JXzgzNvrpxKXKkFcSaIoGklRn9pF4AHiFpkbLSXo/NZUO24tLPe/dhJ9QJs1uqQcIyo+11gHBE7H6eWd8XbW97hVOVUNU1WwBiWkSpj1hZaGil6vRJPvTBxVxw2J7q+EXaG8ogDHhx7+Oh1KyNC9EyZcASIehf6SKc/xx2r71luR9nI3AkyMg2fcYCK2M9OH51A5F++UuCXnE2S5AloLAgMBAAGjQjBAMB0GA1UdDgQWBBS2TA2WJSqu0iWZsmSYYywmyFcEtzAPBgNVHRMBAf8EBTADAQH/MA4GA1UdDwEB/wQEAwIBhjANBgkqhkiG9w0BAQsFAAOCAQEAEfIITChru3EJ5FqnC1uzYLLWRIjYRPUE5tVxohJk2SZ5UVGeSpJbP7CTY3TgVwUlMSiWeZN8GkETJwv8rY5O7eekVy6htyH7e2Pcjldmus2w6FnVHjS9JBVRL+3UI+nWBeLlx01gyKlghtxWi4ALeJxkT9lHpz65C+r8EFQFoM0UndzGZbrk2xzst+C9Oul4roZrmBrCmVLNlaw4jh3D9VqxEFHcaCSlgXWJxpMzL6mrlwWuMugSQq+GwnUOHiczD5YRPPGCYyTAz7ctqX+fGOIL+d/yEUHmrvsCSA4u8R+RGb0/So0LOWWlKvWBqfqdyMTFL8ampaWJYD+pJMMgYg==
+  max_instance_age: 1h
+---
+kind: Attestor
+name: fleet
+roots:
+  certificates:
+    - MIIC+jCCAeKgAwIBAgIUd0O/ck4wVKA8r7KEtWxHTgfoyzkwDQYJKoZIhvcNAQELBQAwEzERMA8GA1UEAwwITWFjaGluZXMwIhgPMjA3OTEyMDIwMDAxMDRaGA8yMDg5MTIyOTAwMDEwNFowEzERMA8GA1UEAwwITWFjaGluZXMwggEiMA0GCSqGSIb3DQEBAQUAA4IBDwAwggEKAoIBAQDJKTqtmWVTVmjyn6ZkKeHG8S/N15qRp4JvY57rtE62R+qRjRzaxMQzC1DAJPUzSf2HZi9o4AzUyNi5ylUljyPpUJx1Ha2qNrsHb/E4lHz3VNBh69M7U5HAouhf2KUjZrk3JXzgzNvrpxKXKkFcSaIoGklRn9pF4AHiFpkbLSXo/NZUO24tLPe/dhJ9QJs1uqQcIyo+11gHBE7H6eWd8XbW97hVOVUNU1WwBiWkSpj1hZaGil6vRJPvTBxVxw2J7q+EXaG8ogDHhx7+Oh1KyNC9EyZcASIehf6SKc/xx2r71luR9nI3AkyMg2fcYCK2M9OH51A5F++UuCXnE2S5AloLAgMBAAGjQjBAMB0GA1UdDgQWBBS2TA2WJSqu0iWZsmSYYywmyFcEtzAPBgNVHRMBAf8EBTADAQH/MA4GA1UdDwEB/wQEAwIBhjANBgkqhkiG9w0BAQsFAAOCAQEAEfIITChru3EJ5FqnC1uzYLLWRIjYRPUE5tVxohJk2SZ5UVGeSpJbP7CTY3TgVwUlMSiWeZN8GkETJwv8rY5O7eekVy6htyH7e2Pcjldmus2w6FnVHjS9JBVRL+3UI+nWBeLlx01gyKlghtxWi4ALeJxkT9lHpz65C+r8EFQFoM0UndzGZbrk2xzst+C9Oul4roZrmBrCmVLNlaw4jh3D9VqxEFHcaCSlgXWJxpMzL6mrlwWuMugSQq+GwnUOHiczD5YRPPGCYyTAz7ctqX+fGOIL+d/yEUHmrvsCSA4u8R+RGb0/So0LOWWlKvWBqfqdyMTFL8ampaWJYD+pJMMgYg==
+conditions:
+  - cn={host}
+agent_id: fleet-{host}
+allowed_namespaces:
+  - namespaces/default
+---
+kind: Attestor
+name: hosts
+issuer:
+  issuer: https://login.example.org
+  audience: chancery
+  jwks: '{"keys": [{"kty": "RSA", "alg": "RS256", "use": "sig", "kid": "1", "n": "zGU-mFQ1Duh2pInZhAeKMCrfIdYIRJzRyNHLeUPPC6QeWEijBSjI_C-frafoHQajnJ7mddjVmfielCcBLf_J9RG3YahkGkrYYxVE36KiMkzZ3N8Fbr5ZJDya_SIu85nbcPLS1YP2YcrSCwZ2xIQpVyRG2tPbB9EqTxodQs-VVxp5Xp32mcddzsXfH05RLoD-9deQRoqPmVGPk0Ps1XHPNUHf5OEQ8aT291ngFoqF22Y_he20nCwm6v4ynWc2TYRIyB_5v_C2kjMIuDlGUZDF8VdEhncaOwj0LOoTgofSMtkt8ZmLdFurvYBrZPxxOk2BqSc60NdSaL6XECt9l-EdCQ", "e": "AQAB"}]}'
+conditions:
+  - sub={host}
+agent_id: '{host}'
+allowed_namespaces:
+  - namespaces/default

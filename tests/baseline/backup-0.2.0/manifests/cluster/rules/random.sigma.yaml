@@ -1,0 +1,1 @@
+{"title": "Random bytes requested", "logsource": {"product": "chancery"}, "level": "low", "detection": {"call": {"api.operation": "CryptoService.GenerateRandom"}, "condition": "call"}}

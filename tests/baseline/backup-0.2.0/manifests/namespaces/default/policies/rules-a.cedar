@@ -1,0 +1,1 @@
+forbid (principal in Group::"team-a", action == Action::"Decrypt", resource);

@@ -1,0 +1,3 @@
+# yaml-language-server: $schema=../../chancery.schema.json
+kind: Scope
+namespace: pay

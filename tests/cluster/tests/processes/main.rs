@@ -19,6 +19,7 @@ mod crash_under_load;
 mod disaster_recovery;
 mod error_messages;
 mod file_rewrap;
+mod full_backup;
 mod health_status;
 mod host_environment;
 mod identity_commands;

@@ -88,7 +88,8 @@ async fn nodes_share_usage_limit_until_rotation() {
         assert_eq!(reason(encrypt(node, &name).await), Err(Some(Reason::UsageExhausted)));
     }
     // A node repeats its last refusal for this long, without asking the leader.
-    tokio::time::sleep(Duration::from_millis(250)).await;
+    let cached_until = std::time::Instant::now() + Duration::from_millis(250);
+    wait_until("the cached refusals to expire", async || std::time::Instant::now() > cached_until).await;
     // A node that has not applied the rotation yet still finds the new version.
     client.keys().rotate(kms::RotateKeyRequest { name: name.clone(), ..Default::default() }).await.expect("rotates");
     for node in &clients {

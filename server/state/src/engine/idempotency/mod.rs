@@ -75,11 +75,7 @@ pub(crate) fn store(state: &mut State, proposal: &Proposal, outcome: &Result<Rep
         (id, proposal.actor.clone()),
         IdempotencyRecord { body_hash, outcome: outcome.clone(), index, fenced, awaits_protection, stored },
     );
-    while state.idempotency_table().len() > REQUEST_IDS_MAX {
-        let Some(((_, id), principal)) = state.indexes().request_shares.eviction_candidate() else { break };
-        state.remove_idempotency_record(&(id, principal.clone()));
-        raise_horizon(state, principal, id);
-    }
+    evict_down_to(state, REQUEST_IDS_MAX);
 }
 
 /// Dates the records and horizons that are later than cluster time by that time. Call it after time has moved backward.
@@ -112,6 +108,15 @@ fn is_final(outcome: &Result<Reply, Refusal>) -> bool {
 fn may_be_evicted(state: &State, principal: &Principal, id: RequestId) -> bool {
     let is_covered = |is_ahead| horizon(state, &(principal.clone(), is_ahead)).is_some_and(|horizon| id <= horizon);
     is_covered(false) || (id.time() > state.time().after(CORRECT_LEAD_MAX) && is_covered(true))
+}
+
+/// Evicts records until at most `capacity` remain.
+fn evict_down_to(state: &mut State, capacity: usize) {
+    while state.idempotency_table().len() > capacity {
+        let Some(((_, id), principal)) = state.indexes().request_shares.eviction_candidate() else { break };
+        state.remove_idempotency_record(&(id, principal.clone()));
+        raise_horizon(state, principal, id);
+    }
 }
 
 fn raise_horizon(state: &mut State, principal: Principal, id: RequestId) {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use ca::Serial;
 use ca::pki::{CertificateName, Chain, IssuerKeyType, Profile, RevocationReason, Subject};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use types::{
     AgentName, CertificateIssuerName, CertificateProfileName, Millis, NamespaceName, Principal, Revision, SpkiHash,
     Time,
@@ -274,6 +274,7 @@ pub struct Certificate {
     /// End of validity.
     pub not_after: Time,
     /// The certificate.
+    #[serde(serialize_with = "serialize_at_once")]
     pub der: Vec<u8>,
     /// When the row was added.
     pub created: Time,
@@ -335,5 +336,28 @@ impl CertificateIssuer {
 
     fn find(&self, matches: impl Fn(&CertificateIssuerVersion) -> bool) -> Option<(u32, &CertificateIssuerVersion)> {
         self.versions.iter().find(|(_, version)| matches(version)).map(|(number, version)| (*number, version))
+    }
+}
+
+/// Produces the same encoding as a plain `Vec<u8>`, which is written one byte at a time.
+fn serialize_at_once<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    // An empty vector is stored as an array, not as a byte string.
+    if bytes.is_empty() { serializer.collect_seq(bytes) } else { serializer.serialize_bytes(bytes) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::encode;
+
+    #[test]
+    fn bytes_written_at_once_are_encoded_like_a_vector() {
+        #[derive(Serialize)]
+        struct AtOnce(#[serde(serialize_with = "serialize_at_once")] Vec<u8>);
+
+        for length in [0, 1, 255, 256, 65_536] {
+            let bytes = vec![0x80_u8; length];
+            assert_eq!(encode(&AtOnce(bytes.clone())), encode(&bytes), "{length} bytes");
+        }
     }
 }

@@ -1,7 +1,9 @@
 //! Tests of the snapshot format: round trips, corruption detection, and format stability.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, entry_body, join_token, node_report, proposal, request_id, snapshot_bytes};
+use crate::common::{
+    Cluster, INIT_TIME, entry_body, join_token, node_report, proposal, request_id, snapshot_bytes, test_size,
+};
 use expect_test::expect;
 use state::{
     AgentCommand, Command, EntryCommand, JoinKind, KeyCommand, NodeReport, SnapshotError, State, read_snapshot,
@@ -96,7 +98,8 @@ fn large_snapshot_is_read_completely_and_checked() {
 #[test]
 fn bit_flips_and_truncation_are_detected() {
     let bytes = snapshot_bytes(&sample_state());
-    for offset in 0..bytes.len() {
+    // The stride is shorter than the magic bytes, the row count and the hash, so that each of them is changed.
+    for offset in (0..bytes.len()).step_by(test_size(7, 1)) {
         let mut corrupted = bytes.clone();
         corrupted[offset] ^= 1;
         assert!(read_snapshot(&mut corrupted.as_slice()).is_err(), "flipped bit at offset {offset} was not detected");

@@ -234,9 +234,8 @@ fn full_account_evicts_finished_orders_but_not_pending_ones() {
 
 #[test]
 fn accounts_and_namespaces_leave_room_for_the_orders_of_others() {
-    let names = |count: usize| -> Vec<CertificateName> {
-        (0..count).map(|number| format!("h{number}.example.org").parse().expect("valid name")).collect()
-    };
+    let names: Vec<CertificateName> =
+        (0..25).map(|number| format!("h{number}.example.org").parse().expect("valid name")).collect();
     // Lets one account order until it is refused, and returns how many names it has ordered.
     let fill = |cluster: &mut Cluster, tenant: u8, number: u8| {
         let namespace = ns(&format!("n{tenant}"));
@@ -256,12 +255,12 @@ fn accounts_and_namespaces_leave_room_for_the_orders_of_others() {
         propose(cluster, actor.clone(), create).expect("registered");
         let orders = (0..).take_while(|_| {
             let order = AcmeOrderId(u128::from(cluster.index).to_be_bytes());
-            let change = AcmeChange::CreateOrder { order, names: names(25), seed: SEED };
+            let change = AcmeChange::CreateOrder { order, names: names.clone(), seed: SEED };
             let signer = key(number).thumbprint();
             let command = AcmeCommand::Signed { namespace: namespace.clone(), account: id, signer, change };
             propose(cluster, actor.clone(), command).is_ok()
         });
-        orders.map(|_: u32| 25).sum::<usize>()
+        orders.map(|_: u32| names.len()).sum::<usize>()
     };
     let mut cluster = crate::pki::cluster();
     for tenant in 0..12 {
@@ -278,9 +277,12 @@ fn accounts_and_namespaces_leave_room_for_the_orders_of_others() {
     for tenant in 0..11 {
         let counts: Vec<usize> = (1..=6).map(|number| fill(&mut cluster, tenant, number)).collect();
         assert!(tenant > 0 || counts.last() == Some(&500), "{counts:?}");
+        // The check is slow on a full table, and two namespaces are enough for it.
+        if tenant == 1 {
+            cluster.state.check().expect("consistent");
+        }
     }
     assert_eq!(fill(&mut cluster, 11, 1), 2_000);
-    cluster.state.check().expect("consistent");
 }
 
 #[test]

@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 
 use access::provider::ProviderConfig;
-use state::{Command, GroupCommand, IdentityProviderCommand, OperatorCommand, RoleCommand};
+use state::{
+    ClusterCommand, ClusterLimits, Command, GroupCommand, IdentityProviderCommand, OperatorCommand, RoleCommand,
+};
 use types::limits::{BINDING_TTL_MAX, GROUP_MEMBERS_MAX, NAMESPACE_BINDINGS_LIMIT_DEFAULT};
 use types::{
     Binding, GroupName, IdentityProviderName, Member, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason,
@@ -247,11 +249,15 @@ fn invalid_group_changes_are_refused() {
 #[test]
 fn one_namespace_cannot_use_up_the_bindings() {
     let mut cluster = Cluster::initialized();
+    assert_eq!(cluster.state.limits().namespace_bindings, NAMESPACE_BINDINGS_LIMIT_DEFAULT);
+    let limit = 50;
+    let limits = ClusterLimits { namespace_bindings: limit, ..ClusterLimits::default() };
+    cluster.execute(ClusterCommand::SetLimits(limits)).expect("lowered");
     let numbered = |number: u32| binding(&format!("{WORKLOAD}{number} key-user namespaces/default"));
-    for number in 0..NAMESPACE_BINDINGS_LIMIT_DEFAULT {
+    for number in 0..limit {
         cluster.execute(RoleCommand::Grant(numbered(number))).expect("granted");
     }
-    let one_more = || RoleCommand::Grant(numbered(NAMESPACE_BINDINGS_LIMIT_DEFAULT));
+    let one_more = || RoleCommand::Grant(numbered(limit));
     assert_eq!(refusal_reason(cluster.execute(one_more())), Some(Reason::LimitExceeded));
     cluster.execute(RoleCommand::Grant(binding("operators/root auditor cluster"))).expect("other scopes have room");
     cluster.execute(RoleCommand::Revoke(numbered(0))).expect("revoked");

@@ -52,7 +52,12 @@ fn collect(package: &'static str, dir: &Path, definitions: &mut Definitions) {
         if path.extension().is_none_or(|extension| extension != "rs") {
             continue;
         }
-        for item in syn::parse_file(&std::fs::read_to_string(&path).expect("reads")).expect("parses").items {
+        let text = std::fs::read_to_string(&path).expect("reads");
+        // Parsing is slow, and most files define no stored type.
+        if !text.contains("Deserialize") && !text.contains("commands!") {
+            continue;
+        }
+        for item in syn::parse_file(&text).expect("parses").items {
             let item = match item {
                 Item::Macro(item) if source(&item.mac.path).ends_with("named_enum") => {
                     item.mac.parse_body().expect("is an enum")

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use proc_macro2::TokenStream;
+use proc_macro2::{TokenStream, TokenTree};
 
 /// Location of generated code. It is exempt from style checks, but counts when looking for unused dependencies.
 const GENERATED_DIR: &str = "proto/src/gen/";
@@ -18,7 +18,7 @@ pub struct TextFile {
     pub text: String,
 }
 
-/// A parsed Rust file.
+/// A Rust file, split into tokens.
 pub struct RustFile {
     /// Path relative to the root, with `/` separators.
     pub path: String,
@@ -26,20 +26,48 @@ pub struct RustFile {
     pub text: String,
     /// The token stream, without comments.
     pub tokens: TokenStream,
-    /// The syntax tree.
-    pub ast: syn::File,
+    /// The tokens of the file and of each group in it. Iterating over a stream copies it, so this is done only once.
+    token_lists: Vec<Vec<TokenTree>>,
 }
 
 impl RustFile {
-    /// Parses `text` as the file at `path`.
+    /// Splits `text`, the content of the file at `path`, into tokens.
     ///
     /// # Errors
-    /// Fails with the path and line if the text is not valid Rust.
+    /// Fails with the path and line if the text has an invalid token or unbalanced delimiters.
     pub fn parse(path: &str, text: &str) -> Result<Self, String> {
-        let describe = |error: syn::Error| format!("{path}:{}: does not parse: {error}", error.span().start().line);
-        let tokens = text.parse::<TokenStream>().map_err(|error| describe(error.into()))?;
-        let ast = syn::parse2(tokens.clone()).map_err(describe)?;
-        Ok(Self { path: path.to_owned(), text: text.to_owned(), tokens, ast })
+        let tokens = text.parse::<TokenStream>().map_err(|error| describe_error(path, &error.into()))?;
+        let mut token_lists = Vec::new();
+        let mut streams = vec![tokens.clone()];
+        while let Some(stream) = streams.pop() {
+            let list: Vec<TokenTree> = stream.into_iter().collect();
+            for token in list.iter().rev() {
+                if let TokenTree::Group(group) = token {
+                    streams.push(group.stream());
+                }
+            }
+            token_lists.push(list);
+        }
+        Ok(Self { path: path.to_owned(), text: text.to_owned(), tokens, token_lists })
+    }
+
+    /// Builds the syntax tree. That is too slow to do for every file, so prefer the tokens.
+    ///
+    /// # Errors
+    /// Fails with the path and line if the file is not valid Rust.
+    pub fn syntax_tree(&self) -> Result<syn::File, String> {
+        syn::parse2(self.tokens.clone()).map_err(|error| describe_error(&self.path, &error))
+    }
+
+    /// Calls `visit` for every token at every nesting depth, with the tokens from there to the end of its group.
+    pub fn for_each_token_suffix(&self, mut visit: impl FnMut(&[TokenTree])) {
+        for list in &self.token_lists {
+            let mut suffix = list.as_slice();
+            while let [_, rest @ ..] = suffix {
+                visit(suffix);
+                suffix = rest;
+            }
+        }
     }
 }
 
@@ -71,10 +99,11 @@ pub fn text_files(root: &Path, extensions: &[&str]) -> io::Result<Vec<TextFile>>
 /// Returns every handwritten Rust file under `root`.
 ///
 /// # Errors
-/// Fails if a file cannot be read or parsed.
-pub fn rust_files(root: &Path) -> Result<Vec<RustFile>, String> {
-    let files = text_files(root, &["rs"]).map_err(|e| e.to_string())?;
-    files.iter().filter(|p| !is_generated(p)).map(|p| RustFile::parse(&p.path, &p.text)).collect()
+/// Fails if a directory or file cannot be read.
+pub fn rust_files(root: &Path) -> io::Result<Vec<TextFile>> {
+    let mut files = text_files(root, &["rs"])?;
+    files.retain(|file| !is_generated(file));
+    Ok(files)
 }
 
 /// Returns the names of the directories in `dir`, without hidden ones and build output.
@@ -102,6 +131,10 @@ pub fn is_generated(file: &TextFile) -> bool {
 fn is_skipped(dir: &str) -> bool {
     let last = dir.rsplit('/').next().unwrap_or(dir);
     last == "target" || last.starts_with('.') || last.starts_with("__")
+}
+
+fn describe_error(path: &str, error: &syn::Error) -> String {
+    format!("{path}:{}: does not parse: {error}", error.span().start().line)
 }
 
 fn relative(root: &Path, path: &Path) -> String {

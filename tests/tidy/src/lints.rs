@@ -49,14 +49,20 @@ pub fn check_bans(source: &RustFile) -> Vec<String> {
     };
     if source.path == format!("{name}/src/lib.rs") {
         let expected = strip_whitespace(BAN_ATTRIBUTE);
-        let denied = source.ast.attrs.iter().any(|a| strip_whitespace(&attribute_text(a)) == expected);
+        let tree = match source.syntax_tree() {
+            Ok(tree) => tree,
+            Err(error) => return vec![error],
+        };
+        let denied = tree.attrs.iter().any(|a| strip_whitespace(&attribute_text(a)) == expected);
         return if denied {
             Vec::new()
         } else {
             vec![format!("{}: a pure crate must declare `#![{BAN_ATTRIBUTE}]`", source.path)]
         };
     }
-    let overrides_ban = source.path != ENTROPY_FILE && mentions_banned_lint(source.tokens.clone());
+    let overrides_ban = source.path != ENTROPY_FILE
+        && source.text.contains("disallowed_")
+        && mentions_banned_lint(source.tokens.clone());
     if overrides_ban {
         vec![format!("{}: overrides a lint ban; only {ENTROPY_FILE} may do that", source.path)]
     } else {

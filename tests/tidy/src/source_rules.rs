@@ -30,8 +30,8 @@ pub fn check_module_docs(source: &RustFile) -> Vec<String> {
 /// Reports `todo!`, `unimplemented!` and `dbg!`, including inside other macros.
 pub fn check_unfinished_code(source: &RustFile) -> Vec<String> {
     let mut violations = Vec::new();
-    for_each_token_pair(source.tokens.clone(), &mut |first, second| {
-        if let (TokenTree::Ident(name), TokenTree::Punct(bang)) = (first, second)
+    source.for_each_token_suffix(|tokens| {
+        if let [TokenTree::Ident(name), TokenTree::Punct(bang), ..] = tokens
             && bang.as_char() == '!'
             && UNFINISHED_MACROS.iter().any(|u| name == u)
         {
@@ -45,9 +45,9 @@ pub fn check_unfinished_code(source: &RustFile) -> Vec<String> {
 pub fn check_unsafe_code(source: &RustFile) -> Vec<String> {
     let mut violations = Vec::new();
     if !UNSAFE_ALLOWED_FILES.contains(&source.path.as_str()) {
-        for_each_token_pair(source.tokens.clone(), &mut |first, second| {
+        source.for_each_token_suffix(|tokens| {
             // Matches blocks, items and `unsafe(no_mangle)`. The lint name `unsafe_code` is a different identifier.
-            if let (TokenTree::Ident(name), TokenTree::Group(_) | TokenTree::Ident(_)) = (first, second)
+            if let [TokenTree::Ident(name), TokenTree::Group(_) | TokenTree::Ident(_), ..] = tokens
                 && name == "unsafe"
             {
                 violations.push(format!(
@@ -65,8 +65,8 @@ pub fn check_unsafe_code(source: &RustFile) -> Vec<String> {
 /// Reports `#[allow]` and `#[expect]` attributes without a reason.
 pub fn check_lint_reasons(source: &RustFile) -> Vec<String> {
     let mut violations = Vec::new();
-    for_each_token_pair(source.tokens.clone(), &mut |first, second| {
-        if let (TokenTree::Ident(name), TokenTree::Group(inner)) = (first, second)
+    source.for_each_token_suffix(|tokens| {
+        if let [TokenTree::Ident(name), TokenTree::Group(inner), ..] = tokens
             && (name == "allow" || name == "expect")
             && inner.delimiter() == Delimiter::Parenthesis
             && is_lint_list(inner.stream())
@@ -81,7 +81,7 @@ pub fn check_lint_reasons(source: &RustFile) -> Vec<String> {
 /// Reports `let (a, b) = (x, y);` and `let [a, b] = [x, y];`, including inside macros.
 pub fn check_combined_lets(source: &RustFile) -> Vec<String> {
     let mut violations = Vec::new();
-    for_each_token_suffix(source.tokens.clone(), &mut |tokens| {
+    source.for_each_token_suffix(|tokens| {
         if let [TokenTree::Ident(keyword), rest @ ..] = tokens
             && keyword == "let"
             && is_combined_binding(rest)
@@ -95,14 +95,35 @@ pub fn check_combined_lets(source: &RustFile) -> Vec<String> {
 
 /// Reports sleeps outside a loop in test code. Tests should poll for a condition and sleep only between polls.
 pub fn check_test_sleeps(source: &RustFile) -> Vec<String> {
-    if MODELED_TIME_DIRS.iter().any(|dir| source.path.starts_with(dir)) {
+    if MODELED_TIME_DIRS.iter().any(|dir| source.path.starts_with(dir)) || !source.text.contains("sleep") {
         return Vec::new();
     }
+    let tree = match source.syntax_tree() {
+        Ok(tree) => tree,
+        Err(error) => return vec![error],
+    };
     let in_test_file =
         source.path.starts_with("tests/") || source.path.contains("/tests/") || source.path.ends_with("/tests.rs");
     let mut finder = SleepFinder { path: &source.path, in_test: in_test_file, in_loop: false, violations: Vec::new() };
-    finder.visit_file(&source.ast);
+    finder.visit_file(&tree);
     finder.violations
+}
+
+/// Returns the names of the test functions, including those inside macros such as `proptest!`.
+pub fn test_names(source: &RustFile) -> Vec<String> {
+    let mut names = Vec::new();
+    source.for_each_token_suffix(|tokens| {
+        if let [TokenTree::Punct(mark), TokenTree::Group(attribute), item @ ..] = tokens
+            && mark.as_char() == '#'
+            && is_test_attribute(attribute.stream())
+        {
+            names.extend(item.windows(2).find_map(|pair| match pair {
+                [TokenTree::Ident(keyword), TokenTree::Ident(name)] if keyword == "fn" => Some(name.to_string()),
+                _ => None,
+            }));
+        }
+    });
+    names
 }
 
 struct SleepFinder<'a> {
@@ -217,26 +238,10 @@ fn is_punct(token: &TokenTree, character: char) -> bool {
     matches!(token, TokenTree::Punct(punct) if punct.as_char() == character)
 }
 
-/// Calls `visit_pair` with every pair of adjacent tokens, at every nesting depth.
-fn for_each_token_pair(stream: TokenStream, visit_pair: &mut impl FnMut(&TokenTree, &TokenTree)) {
-    for_each_token_suffix(stream, &mut |tokens| {
-        if let [first, second, ..] = tokens {
-            visit_pair(first, second);
-        }
-    });
-}
-
-/// Calls `visit_suffix` for every token at every nesting depth, with the tokens from there to the end of its group.
-fn for_each_token_suffix(stream: TokenStream, visit_suffix: &mut impl FnMut(&[TokenTree])) {
-    let trees: Vec<_> = stream.into_iter().collect();
-    let mut suffix = trees.as_slice();
-    while let [first, rest @ ..] = suffix {
-        visit_suffix(suffix);
-        if let TokenTree::Group(group) = first {
-            for_each_token_suffix(group.stream(), visit_suffix);
-        }
-        suffix = rest;
-    }
+/// Returns whether the contents of an attribute are `test`, or a path such as `tokio::test` with optional arguments.
+fn is_test_attribute(contents: TokenStream) -> bool {
+    let path = contents.into_iter().take_while(|token| !matches!(token, TokenTree::Group(_)));
+    matches!(path.last(), Some(TokenTree::Ident(name)) if name == "test")
 }
 
 #[cfg(test)]
@@ -300,6 +305,13 @@ mod tests {
             let text = format!("fn a() {{ {statement} }}");
             assert_eq!(check(check_combined_lets, "a.rs", &text), expected, "{statement}");
         }
+    }
+
+    #[test]
+    fn only_test_functions_are_named() {
+        let text = "#[test] #[ignore] fn a() {} fn helper() {} #[tokio::test(start_paused = true)] async fn b() {} \
+                    #[cfg(test)] fn fixture() {} proptest! { #[test] fn c(x in 0..1) {} }";
+        assert_eq!(test_names(&RustFile::parse("a.rs", text).unwrap()), ["a", "b", "c"]);
     }
 
     #[test]

@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 
-use syn::visit::{self, Visit};
-use tidy::files::{self, RustFile};
+use tidy::files::{self, RustFile, TextFile};
 use tidy::{layers, lints, modules, pages, proto_gen, proto_redact, root, source_rules};
 
 #[track_caller]
@@ -15,7 +16,7 @@ fn assert_no_violations(violations: Vec<String>) {
     assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
 }
 
-/// Results of the checks on Rust files, which are parsed once for all tests.
+/// Results of the checks on a group of Rust files.
 struct SourceReport {
     module_docs: Vec<String>,
     unfinished: Vec<String>,
@@ -25,29 +26,60 @@ struct SourceReport {
     test_sleeps: Vec<String>,
     bans: Vec<String>,
     imports: BTreeMap<String, modules::Imports>,
-    tests: TestNames,
+    test_names: Vec<String>,
 }
 
-static REPORT: LazyLock<SourceReport> = LazyLock::new(|| {
+impl SourceReport {
+    fn new(group: &[TextFile]) -> Self {
+        let sources: Vec<RustFile> =
+            group.iter().map(|file| RustFile::parse(&file.path, &file.text).unwrap()).collect();
+        let run_check = |rule: fn(&RustFile) -> Vec<String>| sources.iter().flat_map(rule).collect();
+        Self {
+            module_docs: run_check(source_rules::check_module_docs),
+            unfinished: run_check(source_rules::check_unfinished_code),
+            unsafe_code: run_check(source_rules::check_unsafe_code),
+            lint_reasons: run_check(source_rules::check_lint_reasons),
+            combined_lets: run_check(source_rules::check_combined_lets),
+            test_sleeps: run_check(source_rules::check_test_sleeps),
+            bans: run_check(lints::check_bans),
+            imports: modules::imports_by_crate(&sources),
+            test_names: run_check(source_rules::test_names),
+        }
+    }
+}
+
+/// The reports on all Rust files, which are parsed once for all tests, on every core.
+static REPORTS: LazyLock<Vec<SourceReport>> = LazyLock::new(|| {
     let sources = files::rust_files(&root()).unwrap();
     assert!(sources.len() > 30, "only {} Rust files found", sources.len());
-    let run_check = |rule: fn(&RustFile) -> Vec<String>| sources.iter().flat_map(rule).collect();
-    let mut tests = TestNames::default();
-    for source in &sources {
-        tests.visit_file(&source.ast);
-    }
-    SourceReport {
-        module_docs: run_check(source_rules::check_module_docs),
-        unfinished: run_check(source_rules::check_unfinished_code),
-        unsafe_code: run_check(source_rules::check_unsafe_code),
-        lint_reasons: run_check(source_rules::check_lint_reasons),
-        combined_lets: run_check(source_rules::check_combined_lets),
-        test_sleeps: run_check(source_rules::check_test_sleeps),
-        bans: run_check(lints::check_bans),
-        imports: modules::imports_by_crate(&sources),
-        tests,
-    }
+    // The check of imports needs all modules of a crate in one group.
+    let groups: Vec<&[TextFile]> = sources.chunk_by(|a, b| crate_of_module(a) == crate_of_module(b)).collect();
+    let next = AtomicUsize::new(0);
+    let check_groups = || {
+        let mut reports = Vec::new();
+        while let Some(group) = groups.get(next.fetch_add(1, Ordering::Relaxed)) {
+            reports.push(SourceReport::new(group));
+        }
+        reports
+    };
+    let cores = thread::available_parallelism().unwrap().get();
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..cores).map(|_| scope.spawn(check_groups)).collect();
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
+    })
 });
+
+/// Returns the directory of the crate whose `src` contains the file.
+fn crate_of_module(file: &TextFile) -> Option<&str> {
+    file.path.split_once("/src/").map(|(dir, _)| dir)
+}
+
+/// Returns one field of all reports, sorted.
+fn reported(field: fn(&SourceReport) -> &[String]) -> Vec<String> {
+    let mut lines: Vec<String> = REPORTS.iter().flat_map(field).cloned().collect();
+    lines.sort();
+    lines
+}
 
 #[test]
 fn crate_dependencies_follow_import_table() {
@@ -56,13 +88,17 @@ fn crate_dependencies_follow_import_table() {
 
 #[test]
 fn modules_follow_layer_order() {
-    let check = |(dir, order): &(&str, modules::Layers)| modules::check_layers(dir, &REPORT.imports[*dir], order);
+    let check = |(dir, order): &(&str, modules::Layers)| {
+        let imports = REPORTS.iter().find_map(|report| report.imports.get(*dir)).unwrap();
+        modules::check_layers(dir, imports, order)
+    };
     assert_no_violations(modules::LAYERS.iter().flat_map(check).collect());
 }
 
 #[test]
 fn top_level_modules_have_no_import_cycles() {
-    assert_no_violations(REPORT.imports.values().flat_map(modules::check_cycles).collect());
+    let crates = REPORTS.iter().flat_map(|report| report.imports.values());
+    assert_no_violations(crates.flat_map(modules::check_cycles).collect());
 }
 
 #[test]
@@ -80,37 +116,37 @@ fn every_dependency_is_used() {
 
 #[test]
 fn every_module_has_docs() {
-    assert_no_violations(REPORT.module_docs.clone());
+    assert_no_violations(reported(|report| &report.module_docs));
 }
 
 #[test]
 fn no_unfinished_code() {
-    assert_no_violations(REPORT.unfinished.clone());
+    assert_no_violations(reported(|report| &report.unfinished));
 }
 
 #[test]
 fn unsafe_is_confined_to_allowed_files() {
-    assert_no_violations(REPORT.unsafe_code.clone());
+    assert_no_violations(reported(|report| &report.unsafe_code));
 }
 
 #[test]
 fn lint_suppressions_have_reasons() {
-    assert_no_violations(REPORT.lint_reasons.clone());
+    assert_no_violations(reported(|report| &report.lint_reasons));
 }
 
 #[test]
 fn each_value_has_its_own_let() {
-    assert_no_violations(REPORT.combined_lets.clone());
+    assert_no_violations(reported(|report| &report.combined_lets));
 }
 
 #[test]
 fn tests_do_not_sleep() {
-    assert_no_violations(REPORT.test_sleeps.clone());
+    assert_no_violations(reported(|report| &report.test_sleeps));
 }
 
 #[test]
 fn pure_crates_ban_nondeterministic_apis() {
-    assert_no_violations(REPORT.bans.clone());
+    assert_no_violations(reported(|report| &report.bans));
 }
 
 #[test]
@@ -150,10 +186,9 @@ fn mentioned_documents_exist() {
 
 #[test]
 fn invariants_name_tests_that_exist() {
-    assert_no_violations(pages::check_invariants(
-        &files::read(&root(), "docs/invariants.md").unwrap(),
-        &REPORT.tests.names,
-    ));
+    let page = files::read(&root(), "docs/invariants.md").unwrap();
+    let tests = BTreeSet::from_iter(reported(|report| &report.test_names));
+    assert_no_violations(pages::check_invariants(&page, &tests));
 }
 
 #[test]
@@ -161,32 +196,6 @@ fn every_test_folder_is_described() {
     let page = files::read(&root(), "tests/README.md").unwrap();
     let folders = files::subdirectories(&root().join("tests")).unwrap();
     assert_no_violations(pages::check_test_folders(&page, &folders));
-}
-
-/// Collects the names of test functions.
-#[derive(Default)]
-struct TestNames {
-    names: BTreeSet<String>,
-}
-
-impl<'ast> Visit<'ast> for TestNames {
-    fn visit_item_fn(&mut self, item: &'ast syn::ItemFn) {
-        if item.attrs.iter().any(|a| a.path().segments.last().is_some_and(|s| s.ident == "test")) {
-            self.names.insert(item.sig.ident.to_string());
-        }
-        visit::visit_item_fn(self, item);
-    }
-
-    fn visit_macro(&mut self, mac: &'ast syn::Macro) {
-        // The body of `proptest! { #[test] fn name(x in strategy) … }` is not valid Rust, so search its text for `fn
-        // name`.
-        if mac.path.segments.last().is_some_and(|s| s.ident == "proptest") {
-            let text = mac.tokens.to_string();
-            let names = text.split("fn ").skip(1).filter_map(|t| t.split([' ', '(']).next());
-            self.names.extend(names.map(str::to_owned));
-        }
-        visit::visit_macro(self, mac);
-    }
 }
 
 #[test]

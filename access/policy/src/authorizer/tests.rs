@@ -274,7 +274,9 @@ fn cached_decisions_equal_plain_cedar() {
     let mut request = generator.request(Action::Encrypt);
     let mut outcomes = [0_usize; 4];
     let mut hits = 0_usize;
-    for _ in 0..100 {
+    // `make nightly` sets `LONG_TESTS`. Further rounds run only while cache hits or an outcome are too rare.
+    let rounds_min: usize = if std::env::var_os("LONG_TESTS").is_some() { 100 } else { 20 };
+    for round in 1..=100 {
         // The first request after this change repeats the last one before it.
         for list in &mut statements {
             list.remove(0);
@@ -305,8 +307,12 @@ fn cached_decisions_equal_plain_cedar() {
                 Decision::NoPermit => 3,
             }] += 1;
         }
+        if round >= rounds_min && hits >= 10 * rounds_min && outcomes.iter().all(|count| *count >= rounds_min * 3 / 10)
+        {
+            return;
+        }
     }
-    assert!(hits >= 1_000 && outcomes.iter().all(|count| *count >= 30), "{hits} hits, outcomes {outcomes:?}");
+    panic!("the requests cover too little: {hits} hits, outcomes {outcomes:?}");
 }
 
 /// Each condition is alone here, so that no other statement adds its attributes to the cache key.

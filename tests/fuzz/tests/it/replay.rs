@@ -4,9 +4,6 @@ use std::path::Path;
 
 use fuzz::targets;
 
-/// Maximum number of positions at which each seed is mutated.
-const POSITIONS_MAX: usize = 16;
-
 #[test]
 fn seeds_and_mutations_pass_all_checks() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
@@ -33,8 +30,10 @@ fn every_corpus_directory_has_a_target() {
 
 /// Returns the seed, followed by copies that are truncated or have one byte changed, at evenly spaced positions.
 fn with_mutations(seed: Vec<u8>) -> Vec<Vec<u8>> {
+    // `make nightly` sets `LONG_TESTS`.
+    let positions_max = if std::env::var_os("LONG_TESTS").is_some() { 16 } else { 4 };
     let mut inputs = vec![seed.clone()];
-    for (at, byte) in seed.iter().enumerate().step_by(seed.len() / POSITIONS_MAX + 1) {
+    for (at, byte) in seed.iter().enumerate().step_by(seed.len() / positions_max + 1) {
         let before = seed.split_at(at).0;
         let after = seed.split_at(at + 1).1;
         inputs.extend([before.to_vec(), [before, &[byte ^ 1], after].concat(), [before, &[0xff], after].concat()]);

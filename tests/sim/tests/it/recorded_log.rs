@@ -93,23 +93,24 @@ fn regenerate_recorded_log() {
 #[test]
 fn every_action_that_updates_settings_records_new_values() {
     let mut has_new_values = std::collections::BTreeMap::<_, bool>::new();
-    // With a few seeds, every call of a rare action may happen to change nothing. Later seeds run only in that case.
-    let leaves = (1..=60).flat_map(|seed| {
+    // `make nightly` sets `LONG_TESTS`.
+    let seeds_min = if std::env::var_os("LONG_TESTS").is_some() { 6 } else { 2 };
+    for seed in 1..=60 {
         let mut state = State::new();
         let log = sim::world::World::new(seed).varied_log(4_000);
-        log.into_iter().filter_map(move |entry| Some((seed, state.apply(&entry).record?)))
-    });
-    for (seed, leaf) in leaves {
-        if seed > 6 && has_new_values.values().all(|found| *found) {
-            break;
+        for leaf in log.iter().filter_map(|entry| state.apply(entry).record) {
+            let event = audit::Record::from_leaf(&leaf.bytes).expect("valid leaf").event;
+            let name = event.action.as_str();
+            let is_update =
+                [".Update", ".Set", ".Renew"].iter().any(|verb| name.contains(verb)) && !name.contains(".Settle");
+            if is_update && event.outcome == audit::Outcome::Allow {
+                *has_new_values.entry(name).or_insert(false) |=
+                    event.detail.iter().any(|(name, _)| name.as_str().starts_with("new_"));
+            }
         }
-        let event = audit::Record::from_leaf(&leaf.bytes).expect("valid leaf").event;
-        let name = event.action.as_str();
-        let is_update =
-            [".Update", ".Set", ".Renew"].iter().any(|verb| name.contains(verb)) && !name.contains(".Settle");
-        if is_update && event.outcome == audit::Outcome::Allow {
-            *has_new_values.entry(name).or_insert(false) |=
-                event.detail.iter().any(|(name, _)| name.as_str().starts_with("new_"));
+        // With a few seeds, every call of a rare action may happen to change nothing. Later seeds run only in that case.
+        if seed >= seeds_min && has_new_values.values().all(|found| *found) {
+            break;
         }
     }
     assert!(!has_new_values.is_empty() && has_new_values.values().all(|found| *found), "{has_new_values:#?}");

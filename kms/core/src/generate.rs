@@ -62,3 +62,29 @@ impl From<VerificationError> for KeyGenerationError {
         Self::PrimitiveFailed
     }
 }
+
+#[cfg(test)]
+impl NewMaterial {
+    /// Like [`Self::generate`], but all RSA algorithms of one size share a key pair, because generating one is slow.
+    pub(crate) fn for_test(algorithm: Algorithm) -> Self {
+        use std::sync::OnceLock;
+
+        use crypto::asymmetric::KeyType;
+
+        static RSA_KEYS: [OnceLock<(Vec<u8>, Vec<u8>)>; 3] = [const { OnceLock::new() }; 3];
+
+        let generate = || Self::generate(algorithm).expect("key generation should succeed");
+        let shared = match algorithm.key_type() {
+            Some(KeyType::Rsa2048) => &RSA_KEYS[0],
+            Some(KeyType::Rsa3072) => &RSA_KEYS[1],
+            Some(KeyType::Rsa4096) => &RSA_KEYS[2],
+            _ => return generate(),
+        };
+        let (private, public) = shared.get_or_init(|| {
+            let Self { secret, public, .. } = generate();
+            (secret.expose()[algorithm.hmac_key_bytes()..].to_vec(), public)
+        });
+        let secret = with_new_hmac_key(algorithm, private).expect("locks");
+        Self { secret, public: public.clone(), origin: Origin::Generated }
+    }
+}

@@ -131,7 +131,7 @@ mod tests {
             (Algorithm::RsaPkcs12048Sha256, "RSA", "", "RS256", "sig"),
             (Algorithm::RsaOaep2048Sha256, "RSA", "", "RSA-OAEP-256", "enc"),
         ] {
-            let public = crate::NewMaterial::generate(algorithm).expect("key generation should succeed").public;
+            let public = crate::NewMaterial::for_test(algorithm).public;
             let jwk = to_jwk(algorithm, &public, "k").expect("key pair should have a JWK");
             for (name, expected) in [("kty", kty), ("crv", crv), ("alg", alg), ("use", usage)] {
                 assert_eq!(member(&jwk, name).unwrap_or_default(), expected, "{jwk}");
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn asymmetric_algorithms_have_der_and_jwk() {
         for algorithm in Algorithm::ALL.iter().filter(|algorithm| algorithm.key_type() != Some(KeyType::Rsa4096)) {
-            let public = crate::NewMaterial::generate(*algorithm).expect("key generation should succeed").public;
+            let public = crate::NewMaterial::for_test(*algorithm).public;
             let jwk = to_jwk(*algorithm, &public, "k");
             assert_eq!(jwk.is_some(), algorithm.key_type().is_some(), "{algorithm}");
             assert_eq!(public.is_empty(), algorithm.key_type().is_none(), "{algorithm}");

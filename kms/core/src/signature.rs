@@ -229,8 +229,7 @@ mod tests {
     fn generate_material(algorithm: Algorithm) -> (KeyMaterial, Vec<u8>) {
         let namespace = NamespaceName::default_namespace();
         let wrap_context = MaterialWrapContext { namespace: &namespace, key_id: KeyId([7; 16]), version: 1, algorithm };
-        let NewMaterial { secret, public, .. } =
-            NewMaterial::generate(algorithm).expect("key generation should succeed");
+        let NewMaterial { secret, public, .. } = NewMaterial::for_test(algorithm);
         let wrapped = wrap_material(&[1; 32], wrap_context, [2; 32], secret.expose());
         assert!(wrapped.len() <= LockedBytes::BYTES_MAX + wrap::OVERHEAD_BYTES, "{algorithm}: {}", wrapped.len());
         assert!(public.len() <= crate::public_key::max_bytes(algorithm), "{algorithm}: {}", public.len());

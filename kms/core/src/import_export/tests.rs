@@ -39,7 +39,7 @@ fn export_then_import_round_trips() {
     let (wrapping, recipient) = wrapping();
     let recipient = Recipient::parse(recipient).expect("valid recipient");
     for algorithm in Algorithm::ALL.iter().copied().filter(|candidate| candidate.key_type() != Some(KeyType::Rsa4096)) {
-        let generated = NewMaterial::generate(algorithm).expect("key generation should succeed");
+        let generated = NewMaterial::for_test(algorithm);
         let material = KeyMaterial::new(KeyId([1; 16]), 1, algorithm, generated.secret.expose()).expect("locks");
         let wrapped = wrap_export(&material, &recipient).expect("wraps");
         let imported = unwrap_import(wrapping, &wrapped, algorithm, KeyFormat::default_for(algorithm));

@@ -1,5 +1,6 @@
 //! Stored authority certificates for the simulation. Signatures are randomized, so the certificates are generated ahead
-//! of time to keep runs reproducible. To regenerate them, run `cargo test -p sim regenerate_certificates -- --ignored`.
+//! of time to keep runs reproducible. To regenerate them, run
+//! `make test CRATE=tests/sim TEST='regenerate_certificates -- --ignored'`.
 
 use types::{Millis, Time};
 

@@ -49,6 +49,8 @@ pub use root_keys::wrapped_under;
 /// Returns the failed check and the command that replays the run.
 pub fn run(seed: u64, steps: usize) -> Result<world::RunStats, String> {
     world::World::new(seed).run(steps).map_err(|error| {
-        format!("seed {seed}: {error}\nreplay: SEED={seed} SEEDS=1 STEPS={steps} cargo test -p sim short_runs")
+        format!(
+            "seed {seed}: {error}\nreplay: SEED={seed} SEEDS=1 STEPS={steps} make test CRATE=tests/sim TEST=short_runs"
+        )
     })
 }

@@ -1,5 +1,5 @@
 //! Checks the decision for every kind of caller and every action against a reviewed text file. Regenerate the file with
-//! `UPDATE_EXPECT=1 cargo test -p chancery-policy`, and review the diff before committing.
+//! `UPDATE_EXPECT=1 make test CRATE=access/policy`, and review the diff before committing.
 
 #![expect(clippy::expect_used, reason = "test helpers may panic")]
 

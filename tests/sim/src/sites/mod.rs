@@ -100,7 +100,10 @@ pub struct RunStats {
 /// Returns the failed check and the command that replays the run.
 pub fn run(seed: u64, bug: Option<Bug>) -> Result<RunStats, String> {
     Scenario::new(seed, bug).and_then(Scenario::run).map_err(|error| {
-        format!("seed {seed}: {error}\nreplay: SEED={seed} SEEDS=1 cargo test -p sim losing_a_site_loses_nothing")
+        format!(
+            "seed {seed}: {error}\nreplay: SEED={seed} SEEDS=1 \
+             make test CRATE=tests/sim TEST=losing_a_site_loses_nothing"
+        )
     })
 }
 

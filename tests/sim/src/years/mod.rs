@@ -100,8 +100,8 @@ pub fn run(seed: u64, pace: Pace, bug: Option<Bug>) -> Result<RunStats, String> 
         let Scenario { cluster, history, .. } = &scenario;
         let pace = if pace == Pace::Daily { "DAILY=1 " } else { "" };
         format!(
-            "seed {seed}: {error}\nat {}, cluster time {}, after: {}\nreplay: {pace}SEED={seed} SEEDS=1 cargo test -p sim \
-             service_returns",
+            "seed {seed}: {error}\nat {}, cluster time {}, after: {}\nreplay: {pace}SEED={seed} SEEDS=1 \
+             make test CRATE=tests/sim TEST=service_returns",
             cluster.now,
             cluster.state.time(),
             history.join("; ")

@@ -1,8 +1,8 @@
 //! Tests that the stored vectors match what `kms` generates, and that `kms` decrypts the valid ones and rejects the
 //! invalid ones.
 //!
-//! `REGENERATE_VECTORS=1 cargo test -p vectors` regenerates the files. A changed vector means a changed format, which
-//! needs a new suite or magic and a changelog entry.
+//! `REGENERATE_VECTORS=1 make test CRATE=tests/vectors` regenerates the files. A changed vector means a changed format,
+//! which needs a new suite or magic and a changelog entry.
 #![expect(clippy::expect_used, reason = "test helpers fail by panicking")]
 
 use kms::{

@@ -758,7 +758,8 @@ impl Cluster {
 
     /// Stops all nodes and deletes their directories, except for files that a leftover thread creates meanwhile.
     pub(crate) async fn stop_all(mut self) {
-        for index in 0..self.nodes.len() {
+        // The first node is usually the leader. If it stops last, no leadership transfer is needed.
+        for index in (0..self.nodes.len()).rev() {
             if self.nodes[index].running.is_some() {
                 self.stop(index).await;
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::support::keys::{create_key, create_request};
-use crate::support::{Cluster, wait_until};
+use crate::support::{Cluster, short_or_long, wait_until};
 use chancery_client::Client;
 use futures::StreamExt as _;
 use proto::audit::v1 as audit;
@@ -61,7 +61,7 @@ async fn cluster_keeps_serving_after_losing_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn drain_completes_and_is_audited_after_disconnect() {
     let cluster = Cluster::form(3).await;
-    for _ in 0..4 {
+    for _ in 0..short_or_long(2, 4) {
         let leader = cluster.leader().await;
         // Another node could still name the leader of the previous round.
         let client = cluster.node_client(leader).await;

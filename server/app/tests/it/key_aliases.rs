@@ -13,7 +13,7 @@ use transport::tls::Identity;
 use types::Reason;
 
 use crate::support::keys::{create_key_with, encrypt_request};
-use crate::support::{Cluster, reason, wait_until};
+use crate::support::{Cluster, reason, short_or_long, wait_until};
 
 const PARENT: &str = "namespaces/default";
 const CURRENT: &str = "namespaces/default/aliases/current";
@@ -57,7 +57,8 @@ async fn alias_update_is_visible_on_every_node() {
         assert_eq!(key_id(&response.ciphertext), keys[0].key_id);
         ciphertexts.push(response.ciphertext);
     }
-    for round in 1..=30_usize {
+    // In six rounds, each node moves the alias to each key.
+    for round in 1..=short_or_long(6_usize, 30) {
         let target = &keys[round % 2];
         let updated = update_alias(&nodes[round % 3], CURRENT, &target.name).await.expect("moves");
         assert_eq!(updated.key, target.name);

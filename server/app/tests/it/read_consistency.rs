@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::support::keys::create_key;
-use crate::support::{Cluster, WAIT_TIMEOUT, reason};
+use crate::support::{Cluster, WAIT_TIMEOUT, reason, short_or_long};
 use chancery_client::{Client, IndexToken};
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
@@ -37,7 +37,7 @@ async fn index_token_gives_read_your_writes() {
     let writer = cluster.node_client(leader).await;
     create_key(&writer, "orders").await;
     let followers = [cluster.node_client((leader + 1) % 3).await, cluster.node_client((leader + 2) % 3).await];
-    for version in 2..=60 {
+    for version in 2..=short_or_long(20_u32, 60) {
         let rotate = kms::RotateKeyRequest { name: KEY.into(), ..Default::default() };
         writer.keys().rotate(rotate).await.expect("rotates");
         let token = writer.last_index().expect("a write should return an index token");

@@ -9,7 +9,7 @@ use chancery_client::Client;
 use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt_value, encrypt_value, rewrap_value};
 use serde_json::Value;
 
-use crate::support::{Cluster, ClusterSpec, command, create_key, files_under, run_ok, wait_until};
+use crate::support::{Cluster, ClusterSpec, command, create_key, files_under, run_ok, short_or_long, wait_until};
 
 /// From docs/spec/ciphertext.md.
 const ENVELOPE_HEADER: usize = 232;
@@ -112,7 +112,8 @@ async fn killed_and_concurrent_runs_lose_no_file() {
         command.env("CHANCERY_CREDENTIALS", tree.cluster.root.credentials_dir()).spawn().expect("starts")
     };
     let count_at = |primary| names.iter().filter(|name| version(&tree.path(name)) == primary).count();
-    for primary in 2..=4 {
+    let kills = short_or_long(1_u32, 3);
+    for primary in 2..2 + kills {
         tree.rotate("orders");
         let mut child = spawn();
         wait_until("a rewrapped file", async || count_at(primary) > 0).await;
@@ -126,7 +127,7 @@ async fn killed_and_concurrent_runs_lose_no_file() {
     for mut child in [spawn(), spawn()] {
         assert!(child.wait().expect("waits").success());
     }
-    assert_eq!((count_at(5), files_under(&tree.root).len()), (names.len(), names.len()));
+    assert_eq!((count_at(2 + kills), files_under(&tree.root).len()), (names.len(), names.len()));
     for name in &names {
         tree.assert_decrypts(name, "acme").await;
     }

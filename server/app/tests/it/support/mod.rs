@@ -795,6 +795,11 @@ pub(crate) async fn wait_until_every<F: Future<Output = bool>>(
     }
 }
 
+/// Returns the size of a test that repeats random or timed steps: `long` if `LONG_TESTS` is set, as in `make nightly`.
+pub(crate) fn short_or_long<T>(short: T, long: T) -> T {
+    if std::env::var_os("LONG_TESTS").is_some() { long } else { short }
+}
+
 /// Reduces the result of a call to the reason why it failed.
 pub(crate) fn reason<T>(result: Result<T, chancery_client::Error>) -> Result<(), Option<Reason>> {
     result.map(drop).map_err(|error| error.reason())

@@ -128,6 +128,15 @@ enum TakeResult {
     Outdated,
 }
 
+impl QuotaError {
+    fn from_failed_fetch(refusal: Refusal) -> Self {
+        match refusal.reason {
+            Reason::UsageExhausted | Reason::Conflict => Self::MaybeStale(refusal),
+            _ => Self::Refused(refusal),
+        }
+    }
+}
+
 impl Block {
     /// Consumes `amount`, or records the shortfall.
     fn take(&mut self, limits: Revision, amount: Usage) -> TakeResult {
@@ -279,7 +288,7 @@ impl QuotaCache {
                     // Granted quota is never returned, so a limit that is exhausted in the local state is really
                     // exhausted. In that case, refuse without proposing a log entry.
                     let recent_refusal = slot.block.lock().recent_refusal(amount);
-                    let refused = recent_refusal.map(QuotaError::Refused).or_else(|| {
+                    let refused = recent_refusal.map(QuotaError::from_failed_fetch).or_else(|| {
                         let refusal = check_within_limit(
                             state,
                             key,
@@ -302,10 +311,7 @@ impl QuotaCache {
             consumed = Consumed::AfterWaiting;
             let recent_refusal = slot.block.lock().recent_refusal(amount);
             if let Some(refusal) = recent_refusal {
-                return Err(match refusal.reason {
-                    Reason::UsageExhausted | Reason::Conflict => QuotaError::MaybeStale(refusal),
-                    _ => QuotaError::Refused(refusal),
-                });
+                return Err(QuotaError::from_failed_fetch(refusal));
             }
         }
     }
@@ -321,12 +327,6 @@ impl QuotaCache {
     fn close(&self) {
         let slots = self.slots.lock();
         slots.by_key.values().flat_map(BTreeMap::values).for_each(|slot| slot.close());
-    }
-
-    /// Caches a refusal that the newest state has confirmed, so that later callers get it for the duration of the
-    /// backoff.
-    pub(crate) fn cache_refusal(&self, state: &State, key: KeyId, version: u32, amount: Usage, refusal: &Refusal) {
-        self.slot(state, key, version).block.lock().fail(refusal.clone(), amount);
     }
 
     /// Counts a refused use in the metrics.
@@ -529,15 +529,37 @@ mod tests {
         assert_eq!(block.take(OLD, Usage { uses: 1, bytes: 10 }), TakeResult::Enough, "no prefetch during the backoff");
     }
 
-    #[tokio::test]
-    async fn waiters_fail_when_node_is_sealed() {
+    fn limited_key() -> (Key, KeyVersion) {
         let usage = UsagePolicy { usage_limit: UsageLimits { uses: Some(100), bytes: None }, ..UsagePolicy::default() };
         let settings = KeySettings { usage, ..KeySettings::default() };
         let floors = MinPeriods { rotation: types::Millis::ZERO, waiting_period: types::Millis::ZERO };
         let material = WrappedMaterial::symmetric(vec![1]);
         let at = ChangeStamp { now: Time(1), revision: OLD };
         let created = Key::create(KeyId([1; 16]), Algorithm::Aes256Gcm, settings, floors, material, at);
-        let (key, row) = created.expect("valid key");
+        created.expect("valid key")
+    }
+
+    /// The key may have been rotated since the fetch, in an entry that this node has not applied yet.
+    #[tokio::test]
+    async fn exhaustion_during_backoff_may_be_stale() {
+        let (key, row) = limited_key();
+        let namespace = NamespaceName::default_namespace();
+        let name = KeyName::parse("orders").expect("valid name");
+        let counted = LimitedVersion { namespace: &namespace, name: &name, key: &key, version: (1, &row) };
+        let quotas = QuotaCache::new(UsageCounters::default());
+        let state = State::new();
+        let refusal = Refusal::new(Reason::UsageExhausted, "exhausted");
+        // A time in the future keeps the backoff from ending during the test.
+        let at = Instant::now() + Duration::from_secs(3_600);
+        let last_failure = Some(FetchFailure { at, refusal: refusal.clone(), amount: ONE });
+        let slot = quotas.slot(&state, key.id, 1);
+        *slot.block.lock() = Block { limits_revision: key.usage_revision, last_failure, ..Block::default() };
+        assert_eq!(quotas.consume(&state, counted, ONE).await, Err(QuotaError::MaybeStale(refusal)));
+    }
+
+    #[tokio::test]
+    async fn waiters_fail_when_node_is_sealed() {
+        let (key, row) = limited_key();
         let namespace = NamespaceName::default_namespace();
         let name = KeyName::parse("orders").expect("valid name");
         let counted = LimitedVersion { namespace: &namespace, name: &name, key: &key, version: (1, &row) };

@@ -2,8 +2,6 @@
 //! still do.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use chancery_client::{Client, Error};
 use proto::kms::v1 as kms;
 use types::Reason;
@@ -87,9 +85,6 @@ async fn nodes_share_usage_limit_until_rotation() {
         decrypt(node, &ciphertext).await.expect("decryption should not be limited");
         assert_eq!(reason(encrypt(node, &name).await), Err(Some(Reason::UsageExhausted)));
     }
-    // A node repeats its last refusal for this long, without asking the leader.
-    let cached_until = std::time::Instant::now() + Duration::from_millis(250);
-    wait_until("the cached refusals to expire", async || std::time::Instant::now() > cached_until).await;
     // A node that has not applied the rotation yet still finds the new version.
     client.keys().rotate(kms::RotateKeyRequest { name: name.clone(), ..Default::default() }).await.expect("rotates");
     for node in &clients {

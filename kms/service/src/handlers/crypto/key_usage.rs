@@ -157,19 +157,7 @@ async fn consume_with_fresh_state<'a>(
     reauthorize(&current, key_use.target, key_use.key)?;
     match try_consume(&current, key_use, amount).await {
         Ok((number, consumed)) => recheck_after_wait(&current, key_use, number, consumed),
-        Err(QuotaError::MaybeStale(refusal)) => {
-            let key = find_key(&current.state, key_use.key.0, key_use.key.1)?;
-            let number = key_use.version.unwrap_or(key.primary);
-            QuotaCache::of(current.node, current.unsealed).cache_refusal(
-                &current.state,
-                key.id,
-                number,
-                amount,
-                &refusal,
-            );
-            Err(refusal)
-        }
-        Err(QuotaError::Refused(refusal)) => Err(refusal),
+        Err(QuotaError::MaybeStale(refusal) | QuotaError::Refused(refusal)) => Err(refusal),
     }
 }
 

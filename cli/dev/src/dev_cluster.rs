@@ -137,11 +137,11 @@ impl DevCluster {
 
     /// Replaces the operator's client with one that uses these addresses.
     pub(crate) async fn connect(&mut self, endpoints: Vec<Address>) -> Result<(), StepError> {
-        self.client = Some(self.connect_as(DevPrincipal::Operator, endpoints).await?);
+        self.client = Some(self.connect_as(DevPrincipal::Operator, endpoints).await?.with_timeout(WAIT_TIMEOUT));
         Ok(())
     }
 
-    /// Creates a separate client that tries these addresses in order.
+    /// Creates a separate client that tries these addresses in order. Its calls have the SDK's default timeout.
     pub(crate) async fn connect_as(
         &self,
         principal: DevPrincipal,
@@ -156,10 +156,11 @@ impl DevCluster {
         let config = Config {
             // Only the agent itself may write the agent's trust cache.
             trust_cache: matches!(principal, DevPrincipal::Operator).then(|| dir.trust_cache()),
-            timeout: WAIT_TIMEOUT,
             ..Config::new(endpoints, identity, profile.cluster_key_hash)
         };
-        Ok(Client::connect(config).await?)
+        let default_timeout = config.timeout;
+        let client = Client::connect(Config { timeout: WAIT_TIMEOUT, ..config }).await?;
+        Ok(client.with_timeout(default_timeout))
     }
 
     /// Returns the API addresses of all nodes.

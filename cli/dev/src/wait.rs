@@ -6,8 +6,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::step_error::StepError;
 
-/// Time limit for each condition and each request. It only ends a hang, so it must be long enough for an unoptimized
-/// build on a busy machine.
+/// Time limit for each condition and each request, except those of the failover step's load. It only ends a hang, so it
+/// must be long enough for an unoptimized build on a busy machine.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);

@@ -47,7 +47,8 @@ enum Call {
 }
 
 impl Load {
-    /// Starts clients that each prefer a different node, so that some are affected whichever node is killed.
+    /// Starts clients that each prefer a different node, so that some are affected whichever node is killed. They
+    /// keep the SDK's default timeout, so an outage that an application would notice fails the step.
     ///
     /// SVIDs are requested directly with the agent's credentials, because the agent would serve them from its cache
     /// without contacting the cluster.

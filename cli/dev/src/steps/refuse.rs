@@ -19,10 +19,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
         let event = unregistered.next_event().await?;
         unregistered.wait().await?;
         match event {
-            // This stands for `Unavailable`, which the agent returns if hashing the executable takes too long.
-            WorkloadEvent::Refused { reason } if reason == Reason::NoQuorum.as_str() => {
-                Ok(PollResult::Pending("the agent is unavailable".to_owned()))
-            }
+            WorkloadEvent::Unavailable { message } => Ok(PollResult::Pending(message)),
             event => evaluate(event).map(PollResult::Ready),
         }
     })

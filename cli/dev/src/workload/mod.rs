@@ -86,6 +86,8 @@ pub(crate) enum WorkloadEvent {
     Exchanged { peer: String, message: String },
     /// The agent refused to issue an SVID, or a node rejected it.
     Refused { reason: String },
+    /// The agent cannot answer now, for example because hashing the workload's executable takes too long.
+    Unavailable { message: String },
     /// Policy allowed a key operation or a connection.
     Allowed,
     /// Policy denied a key operation or a connection.
@@ -105,6 +107,9 @@ async fn execute(args: WorkloadArgs) -> Result<(), StepError> {
     match args.part {
         WorkloadCommand::Fetch => match fetch(&args.socket, id).await {
             Ok(svid) => emit(&WorkloadEvent::Identity { spiffe_id: svid.spiffe_id }),
+            Err(WorkloadError::Refused(Error::Refused { refusal, code: tonic::Code::Unavailable })) => {
+                emit(&WorkloadEvent::Unavailable { message: refusal.message })
+            }
             Err(WorkloadError::Refused(error)) => {
                 let reason = error.reason().unwrap_or(Reason::Internal);
                 emit(&WorkloadEvent::Refused { reason: reason.as_str().to_owned() })

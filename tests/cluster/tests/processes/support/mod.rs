@@ -150,7 +150,11 @@ impl Cluster {
             ..Default::default()
         };
         let operators = self.client().await.operators();
-        create_expiring(async || operators.enroll(request.clone()).await).await;
+        if ttl_secs.is_some() {
+            create_expiring(async || operators.enroll(request.clone()).await).await;
+        } else {
+            operators.enroll(request).await.expect("enrolls");
+        }
         operator.save_profile(self.id, self.key_hash, &self.nodes);
         operator
     }
@@ -270,10 +274,11 @@ pub(crate) fn write_private_file(path: PathBuf, content: &str) -> PathBuf {
     path
 }
 
-/// Creates something with a short lifetime. The cluster refuses it, and changes nothing, if a stall outlasts that.
+/// Creates something with a short lifetime. If a stall outlasts that, the cluster refuses the expiry time as an invalid
+/// argument, and changes nothing.
 pub(crate) async fn create_expiring<T>(create: impl AsyncFn() -> Result<T, chancery_client::Error>) -> T {
     let created = launcher::wait_for("a change to be applied before it expires", async || match create().await {
-        Err(error) if error.to_string().contains("which is in the past") => None,
+        Err(error) if error.reason() == Some(Reason::InvalidArgument) => None,
         result => Some(result),
     });
     must(created.await).expect("creates")

@@ -1,6 +1,8 @@
 //! Tests an automated response from the attack to its undoing, on three nodes.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
+use std::time::Duration;
+
 use ::access::mesh::MeshChange;
 use chancery_client::Client;
 use proto::access::v1 as access;
@@ -16,7 +18,7 @@ use types::Reason;
 use crate::aws_kms_api::Aws;
 use crate::registration_entries::{enroll_agent, entry};
 use crate::support::json_client::JsonClient;
-use crate::support::{Cluster, WAIT_TIMEOUT, wait_until};
+use crate::support::{Cluster, ClusterOptions, LONG_ELECTION_TIMEOUT, WAIT_TIMEOUT, wait_until};
 use crate::svid_revocation::Workload;
 use crate::vault_transit::Vault;
 
@@ -38,11 +40,9 @@ async fn rejections(nodes: &Cluster, identity: &Identity) -> Vec<Option<Reason>>
     reasons
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
-    let nodes = Cluster::form_with_stable_leader(3).await;
-    let admin = nodes.client().await;
-    let agent = enroll_agent(&nodes, &admin, "edge", &[]).await;
+/// Returns an agent's client, and the identity of its workload in the mesh.
+async fn set_up_workload_and_canary(nodes: &Cluster, admin: &Client) -> (Client, Identity) {
+    let agent = enroll_agent(nodes, admin, "edge", &[]).await;
     let mut register = entry("default", "api", vec!["unix:uid:1000".to_owned()]);
     register.entry = register.entry.map(|entry| ca::Entry { mesh: ca::MeshMode::Enforce.into(), ..entry });
     admin.entries().create(register).await.expect("registers");
@@ -54,10 +54,29 @@ async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
     wait_until("an SVID is issued", async || Workload::issue(&agent).await.is_ok()).await;
     let workload = Workload::issue(&agent).await.expect("issues");
     let identity = Identity::from_chain(workload.key.to_pkcs8().expose(), workload.chain.clone()).expect("matches");
-    let mut mesh = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
+    (agent, identity)
+}
 
+async fn use_canary(nodes: &Cluster, identity: &Identity) {
     let attack = kms::EncryptRequest { name: CANARY.to_owned(), plaintext: b"x".to_vec(), ..Default::default() };
     assert!(nodes.client_as(identity.clone()).await.crypto().encrypt(attack).await.is_err(), "it has no role");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
+    let options = ClusterOptions {
+        size: 3,
+        election_timeout: Some(LONG_ELECTION_TIMEOUT),
+        // The timeout outlasts the test, so a confirmation proves that the acknowledgment was used.
+        acknowledgment_timeout: Some(2 * WAIT_TIMEOUT),
+        ..ClusterOptions::default()
+    };
+    let nodes = Cluster::form_with_options(options).await;
+    let admin = nodes.client().await;
+    let (agent, identity) = set_up_workload_and_canary(&nodes, &admin).await;
+    let mut mesh = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
+
+    use_canary(&nodes, &identity).await;
 
     // The agent is told to deny the workload's traffic, and the response waits for its acknowledgment.
     let asked = async {
@@ -98,6 +117,24 @@ async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
     assert_eq!(responses(&admin).await.len(), 1, "the rejected calls cause no further response");
     drop(mesh);
     stolen_credentials_are_revoked_alone(&nodes).await;
+    nodes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn silent_agent_does_not_block_confirmation() {
+    let acknowledgment_timeout = Some(Duration::from_millis(100));
+    let nodes =
+        Cluster::form_with_options(ClusterOptions { acknowledgment_timeout, ..ClusterOptions::default() }).await;
+    let admin = nodes.client().await;
+    let (agent, identity) = set_up_workload_and_canary(&nodes, &admin).await;
+    // The agent stays connected, and acknowledges nothing.
+    let mut mesh = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
+    mesh.next().await.expect("is open").expect("has a message");
+
+    use_canary(&nodes, &identity).await;
+    let is_effective = async || responses(&admin).await.iter().any(|response| response.effective_time.is_some());
+    wait_until("the response is confirmed", is_effective).await;
+    drop(mesh);
     nodes.stop_all().await;
 }
 

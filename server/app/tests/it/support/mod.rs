@@ -64,6 +64,8 @@ pub(crate) struct ClusterOptions {
     pub(crate) election_timeout: Option<Duration>,
     /// How long a call waits for a fence, if not the default.
     pub(crate) fence_timeout: Option<Duration>,
+    /// How long an automated response waits for agents to acknowledge it, if not the default.
+    pub(crate) acknowledgment_timeout: Option<Duration>,
 }
 
 impl Default for ClusterOptions {
@@ -86,6 +88,7 @@ impl Default for ClusterOptions {
             lease: None,
             election_timeout: None,
             fence_timeout: None,
+            acknowledgment_timeout: None,
         }
     }
 }
@@ -174,6 +177,7 @@ impl Cluster {
             lease,
             election_timeout,
             fence_timeout,
+            acknowledgment_timeout,
         } = options;
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/root", now()).expect("build client identity");
@@ -190,6 +194,7 @@ impl Cluster {
             node.configure_audit = configure_audit;
             node.election_timeout = election_timeout;
             node.fence_timeout = fence_timeout;
+            node.acknowledgment_timeout = acknowledgment_timeout;
             node
         };
         let nodes = (1..=size).map(node).collect();
@@ -330,6 +335,7 @@ impl Cluster {
         node.backup = self.nodes[0].backup.clone();
         node.election_timeout = self.nodes[0].election_timeout;
         node.fence_timeout = self.nodes[0].fence_timeout;
+        node.acknowledgment_timeout = self.nodes[0].acknowledgment_timeout;
         configure(&mut node);
         node.start(Some(create_join_token(&client).await));
         self.nodes.push(node);

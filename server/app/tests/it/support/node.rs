@@ -30,6 +30,7 @@ pub(super) struct Node {
     pub(super) configure_audit: fn(&mut AuditConfig),
     pub(super) election_timeout: Option<Duration>,
     pub(super) fence_timeout: Option<Duration>,
+    pub(super) acknowledgment_timeout: Option<Duration>,
     /// Whether the node joins as a learner.
     pub(super) learner: bool,
     pub(super) versions: state::SupportedVersions,
@@ -71,6 +72,7 @@ impl Node {
             configure_audit: |_| {},
             election_timeout: None,
             fence_timeout: None,
+            acknowledgment_timeout: None,
             learner: false,
             versions: state::SupportedVersions::CURRENT,
             peer_ip,
@@ -116,8 +118,6 @@ impl Node {
         }
         let mut resolved = Config::resolve(settings).expect("complete");
         resolved.drain_period = 2 * super::WAIT_TIMEOUT;
-        // A response that is confirmed during a test has been acknowledged by the agents.
-        resolved.acknowledgment_timeout = 2 * super::WAIT_TIMEOUT;
         // A slow sync on a busy machine must not count as a hung disk, which refuses calls and moves the leader.
         resolved.raft.disk_timeout = super::WAIT_TIMEOUT;
         if let Some(timeout) = self.election_timeout {
@@ -125,6 +125,9 @@ impl Node {
         }
         if let Some(timeout) = self.fence_timeout {
             resolved.fence_timeout = timeout;
+        }
+        if let Some(timeout) = self.acknowledgment_timeout {
+            resolved.acknowledgment_timeout = timeout;
         }
         resolved.limits.extend(self.limits.clone());
         (self.configure_audit)(&mut resolved.audit);

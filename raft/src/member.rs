@@ -32,6 +32,8 @@ pub struct Members {
     pub voters: BTreeSet<NodeId>,
     /// Whether a voter change is in progress, so that a quorum is needed in both configurations (joint consensus).
     pub is_joint: bool,
+    /// The voters that are in only one of the two configurations during joint consensus.
+    pub changing_voters: BTreeSet<NodeId>,
 }
 
 impl Members {
@@ -45,5 +47,12 @@ impl Members {
     #[must_use]
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.voters.contains(&id)
+    }
+
+    /// Returns whether the node is a voter that is not being promoted or removed. Only such a node can make up for the
+    /// failure of another voter.
+    #[must_use]
+    pub fn is_stable_voter(&self, id: NodeId) -> bool {
+        self.is_voter(id) && !self.changing_voters.contains(&id)
     }
 }

@@ -64,10 +64,13 @@ pub(crate) fn log_id_parts(id: &LogId) -> (u64, u64) {
 
 /// Converts an openraft membership to [`Members`].
 pub(crate) fn to_members(membership: &Membership) -> Members {
+    let configs = membership.get_joint_config();
+    let changing = membership.voter_ids().filter(|id| configs.iter().any(|config| !config.contains(id)));
     Members {
         all: membership.nodes().map(|(id, member)| (types::NodeId(*id), member.clone())).collect(),
         voters: membership.voter_ids().map(types::NodeId).collect(),
-        is_joint: membership.get_joint_config().len() > 1,
+        is_joint: configs.len() > 1,
+        changing_voters: changing.map(types::NodeId).collect(),
     }
 }
 

@@ -182,9 +182,12 @@ async fn interrupted_voter_change_can_be_finished() {
     proxy.heal();
     leader.propose(b"committed, and the first step with it".to_vec(), TIMEOUT).await.unwrap();
     assert!(leader.membership().is_joint, "joint consensus must not end automatically");
+    let stable_voters = || [1, 2].map(|id| leader.membership().is_stable_voter(NodeId(id)));
+    assert_eq!(stable_voters(), [true, false]);
     leader.finish_membership_change(TIMEOUT).await.unwrap();
     assert!(!leader.membership().is_joint);
     assert_eq!(leader.membership().voters.iter().copied().collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
+    assert_eq!(stable_voters(), [true, true]);
     leader.finish_membership_change(TIMEOUT).await.expect("finishing again is a no-op");
     for node in [&leader, &learner] {
         node.shutdown().await;

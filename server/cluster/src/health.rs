@@ -59,13 +59,14 @@ pub(crate) fn facts<'a>(state: &State, members: &Members, probes: &'a [NodeProbe
         NodeFacts {
             id: probe.id,
             placement: probe.row.placement.as_ref(),
-            is_voter: members.is_voter(probe.id),
+            is_voter: members.is_stable_voter(probe.id),
             is_healthy: probe.unhealthy_reason.is_none(),
             destination_failure: failure.map(|failure| failure.reason.as_str()),
         }
     });
     ClusterFacts {
         nodes: nodes.collect(),
+        // During joint consensus, this many stable voters are a quorum in both configurations.
         majority: members.voters.len() / 2 + 1,
         has_backup_log: state.protection().head.is_some(),
         is_stalled: probes.iter().filter_map(|probe| probe.hello.as_ref()).any(|hello| hello.protection_stalled),

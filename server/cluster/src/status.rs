@@ -27,8 +27,9 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
                 // Raft's leader does not step down when it loses its quorum.
                 Role::Leader if leader.is_none() => wire::NodeRole::Candidate,
                 Role::Leader => wire::NodeRole::Leader,
-                Role::Follower => wire::NodeRole::Follower,
-                Role::Learner => wire::NodeRole::Learner,
+                Role::Follower if status.members.is_stable_voter(unsealed.node) => wire::NodeRole::Follower,
+                // Raft calls a node a follower as soon as its promotion begins.
+                Role::Follower | Role::Learner => wire::NodeRole::Learner,
                 Role::Candidate => wire::NodeRole::Candidate,
                 Role::Stopped => wire::NodeRole::Unspecified,
             };

@@ -346,7 +346,7 @@ fn node_status(state: &State, members: &Members, probe: &NodeProbe<'_>) -> wire:
         spki_sha256: info.spki.to_hex(),
         draining: hello.is_some_and(|hello| hello.draining),
         voter: row.is_voter,
-        voting: members.is_voter(id),
+        voting: members.is_stable_voter(id),
         healthy: probe.unhealthy_reason.is_none(),
         unhealthy_reason: probe.unhealthy_reason.clone().unwrap_or_default(),
         replaces: row.replaces.map_or(0, |old| old.0),

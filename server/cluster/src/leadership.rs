@@ -4,7 +4,7 @@ use kernel::node::Node;
 use kernel::node::unsealed::{UnsealedNode, no_leader};
 use types::{NodeId, Reason, Refusal, ResourceKind, limits};
 
-use crate::peers::hello;
+use crate::peers::hello_with_scaled_timeout;
 
 /// Transfers leadership to `to`, or to the most up-to-date voter, and waits until that node is the leader.
 pub async fn transfer_leadership(node: &Node, unsealed: &UnsealedNode, to: Option<NodeId>) -> Result<NodeId, Refusal> {
@@ -42,7 +42,7 @@ pub(crate) async fn choose_successor(
     }
     let mut last_refusal = no_leader();
     for successor in candidates {
-        let condition = match hello(node, unsealed, successor).await {
+        let condition = match hello_with_scaled_timeout(node, unsealed, successor).await {
             Some(status) if status.sealed => "sealed",
             Some(status) if status.draining => "draining",
             None => "unreachable",

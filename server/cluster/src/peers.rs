@@ -18,11 +18,11 @@ use types::{NodeId, Reason, Refusal, limits};
 
 use crate::status::hello_response;
 
-/// A node that does not respond to `Hello` within 1.5 election timeouts, but at least this time, is reported as
-/// unreachable. It allows for a busy node, and for a new connection to a distant site.
-const HELLO_TIMEOUT_MIN: Duration = Duration::from_millis(1_500);
-/// Leaves time to respond to the call that waits for a hung node.
-const HELLO_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+/// A node that does not respond to `Hello` within this time is reported as unreachable. It allows for a busy node, and
+/// for a new connection to a distant site. It must be shorter than a client's attempt of `GetStatus`.
+const HELLO_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Leaves time to respond to the change that waits for a hung node.
+const SCALED_HELLO_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// Creates a lazy connection to a peer port, pinned to the peer's key. Does not require Raft to be running.
 pub(crate) fn dial(identity: &tls::Identity, member: &Member) -> Result<Channel, Refusal> {
@@ -34,12 +34,25 @@ pub(crate) fn dial(identity: &tls::Identity, member: &Member) -> Result<Channel,
 
 /// Queries a node's status. Returns `None` if the node does not respond in time.
 pub(crate) async fn hello(node: &Node, unsealed: &UnsealedNode, id: NodeId) -> Option<HelloResponse> {
+    hello_within(node, unsealed, id, HELLO_TIMEOUT).await
+}
+
+/// Like [`hello`], but waits longer if the election timeout is long. Use it if a late response would refuse a change.
+pub(crate) async fn hello_with_scaled_timeout(
+    node: &Node,
+    unsealed: &UnsealedNode,
+    id: NodeId,
+) -> Option<HelloResponse> {
+    let timeout = (node.config.raft.election_timeout * 3 / 2).clamp(HELLO_TIMEOUT, SCALED_HELLO_TIMEOUT_MAX);
+    hello_within(node, unsealed, id, timeout).await
+}
+
+async fn hello_within(node: &Node, unsealed: &UnsealedNode, id: NodeId, timeout: Duration) -> Option<HelloResponse> {
     if id == unsealed.node {
         return Some(hello_response(node));
     }
     let mut client = unsealed.peer_client(id).ok()?;
     let mut request = Request::new(HelloRequest {});
-    let timeout = (node.config.raft.election_timeout * 3 / 2).clamp(HELLO_TIMEOUT_MIN, HELLO_TIMEOUT_MAX);
     request.set_timeout(timeout);
     let response = tokio::time::timeout(timeout, client.hello(request)).await.ok()?;
     response.ok().map(Response::into_inner)

@@ -64,6 +64,19 @@ async fn status_reports_draining_and_down_nodes() {
     assert!(output.contains("\"unhealthy_reason\""), "{output}");
 }
 
+/// Regression test: with a long election timeout, the probe of a hung node outlasted each of the client's attempts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_reports_hung_node_within_default_timeout() {
+    let cluster = Cluster::start(ClusterSpec { stable_leader: true, ..ClusterSpec::with_nodes(3) }).await;
+    let follower = (cluster.leader(&cluster.client().await).await + 1) % 3;
+    cluster.nodes[follower].pause();
+    wait_until("`cluster status` to report the hung node", async || {
+        let (code, output) = run_unchecked(&cluster, &["--timeout", "10s", "cluster", "status"]);
+        code == Some(EXIT_UNAVAILABLE) && output.contains("2 of 3 healthy")
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_fails_while_no_ca_can_sign() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;

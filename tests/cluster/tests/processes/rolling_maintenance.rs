@@ -91,11 +91,11 @@ async fn rolling_restart_causes_no_client_errors() {
         assert!(drained.status.success(), "{}", String::from_utf8_lossy(&drained.stderr));
         assert_ne!(cluster.leader(&client).await, node, "drained node should not be the leader");
         node_clients[node].keys().list(list_request()).await.expect("a draining node should still serve");
-        let cluster_status = status(&client).await.expect("should get the cluster status");
-        assert!(
-            cluster_status.nodes.iter().all(|other| other.draining == (other.node == node as u64 + 1)),
-            "{cluster_status:?}"
-        );
+        let is_as_expected = |other: &wire::NodeStatus| other.draining == (other.node == node as u64 + 1);
+        wait_until("only that node to be draining", async || {
+            status(&client).await.is_some_and(|now| now.nodes.iter().all(is_as_expected))
+        })
+        .await;
         let before = load.writes.load(Ordering::Relaxed);
         cluster.nodes[node].stop();
         wait_until("writes to succeed while the node is down", async || {

@@ -15,7 +15,7 @@ use types::{NodeId, Reason, Refusal};
 use crate::ClusterFeature;
 use crate::audit_handover::take_over_log;
 use crate::leadership::transfer_leadership;
-use crate::peers::{close_audit_log, hello};
+use crate::peers::{close_audit_log, hello_with_scaled_timeout};
 
 impl Mutation<ClusterFeature> for wire::RemoveNodeRequest {
     request_fields!(dry);
@@ -83,7 +83,7 @@ async fn check_majority(node: &Node, unsealed: &UnsealedNode, removed: NodeId) -
         return Ok(());
     }
     let remaining: Vec<NodeId> = voters.into_iter().filter(|id| *id != removed).collect();
-    let responses = join_all(remaining.iter().map(|id| hello(node, unsealed, *id))).await;
+    let responses = join_all(remaining.iter().map(|id| hello_with_scaled_timeout(node, unsealed, *id))).await;
     let up = responses.iter().flatten().filter(|hello| !hello.sealed).count();
     let needed = remaining.len() / 2 + 1;
     if up >= needed {

@@ -33,8 +33,8 @@ pub(crate) struct ClusterSpec {
     pub(crate) hsm: Option<&'static SoftHsm>,
     /// Whether to use the shortest node lease, for tests that wait for the lease of a killed node to expire.
     pub(crate) short_lease: bool,
-    /// Whether to use the longest election timeout, so that a slow node neither loses leadership nor counts as
-    /// unreachable. An election then takes up to 20 s, so do not set it if the test needs one.
+    /// Whether to use the longest election timeout, so that a slow node neither loses leadership nor fails a
+    /// transfer. An election then takes up to 20 s, so do not set it if the test needs one.
     pub(crate) stable_leader: bool,
 }
 

@@ -1,5 +1,7 @@
 //! Transfers Raft leadership to another voter.
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use kernel::node::Node;
 use kernel::node::unsealed::{UnsealedNode, no_leader};
 use types::{NodeId, Reason, Refusal, ResourceKind, limits};
@@ -40,15 +42,31 @@ pub(crate) async fn choose_successor(
     if candidates.is_empty() {
         return Err(precondition_failed("there is no other voter to transfer leadership to".to_owned()));
     }
+    // Each candidate is probed shortly before the next, so that a hung one does not use up the caller's timeout.
+    let probe_interval = node.config.raft.election_timeout / 4;
+    let mut candidates = candidates.into_iter();
+    let mut probes = FuturesUnordered::new();
     let mut last_refusal = no_leader();
-    for successor in candidates {
-        let condition = match hello_with_scaled_timeout(node, unsealed, successor).await {
-            Some(status) if status.sealed => "sealed",
-            Some(status) if status.draining => "draining",
-            None => "unreachable",
-            Some(_) => return Ok(successor),
-        };
-        last_refusal = precondition_failed(format!("{successor} is {condition} and cannot become the leader"));
+    loop {
+        if let Some(candidate) = candidates.next() {
+            probes.push(check_candidate(node, unsealed, candidate));
+        }
+        match tokio::time::timeout(probe_interval, probes.next()).await {
+            Ok(Some(Ok(successor))) => return Ok(successor),
+            Ok(Some(Err(refusal))) => last_refusal = refusal,
+            Ok(None) => return Err(last_refusal),
+            Err(_) => {}
+        }
     }
-    Err(last_refusal)
+}
+
+/// Returns `id` if that node responds and can become the leader.
+async fn check_candidate(node: &Node, unsealed: &UnsealedNode, id: NodeId) -> Result<NodeId, Refusal> {
+    let condition = match hello_with_scaled_timeout(node, unsealed, id).await {
+        Some(status) if status.sealed => "sealed",
+        Some(status) if status.draining => "draining",
+        None => "unreachable",
+        Some(_) => return Ok(id),
+    };
+    Err(Refusal::new(Reason::PreconditionFailed, format!("{id} is {condition} and cannot become the leader")))
 }

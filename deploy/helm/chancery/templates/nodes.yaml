@@ -22,8 +22,8 @@ spec:
     spec:
       {{- include "chancery.pod" (list . .Values.nodes) | nindent 6 }}
       serviceAccountName: {{ $name }}
-      # Allows for the longest `drain_period`, and for the calls in flight after it.
-      terminationGracePeriodSeconds: 90
+      # A stop takes up to about 100 s with the longest `drain_period` and `raft.election_timeout`.
+      terminationGracePeriodSeconds: 120
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:

@@ -19,6 +19,8 @@ use cli_common::output::{Columns, Table, counted, printable};
 use cli_common::{Context, Exit, Failure};
 use types::NodeId;
 
+use crate::shared::startup::poll_while_starting;
+
 /// Subcommands of `cluster`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
@@ -137,7 +139,11 @@ pub(crate) enum ClusterCommand {
 pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<(), Failure> {
     match command {
         ClusterCommand::Status => {
-            let status = context.client().await?.cluster().status(GetStatusRequest {}).await?;
+            let client = context.client().await?;
+            let fetch = async || client.cluster().status(GetStatusRequest {}).await;
+            // A node that is starting can also make others unhealthy, if it is the one that signs for them.
+            let has_starting_node = |status: &ClusterStatus| status.nodes.iter().any(|node| node.starting);
+            let status = poll_while_starting(fetch, has_starting_node).await?;
             context.print_message(&status, status_text)?;
             // Cluster time advances only with a leader.
             status

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
-use super::wait_for_admin_socket;
+use super::{wait_for_admin_socket, wait_until_ready};
 use crate::shared::join_token::send_token;
 
 /// More than the size of any join token.
@@ -19,7 +19,7 @@ const TOKEN_BYTES_MAX: usize = 16 * 1_024;
 /// Time that an admitted node has to get the root key.
 const UNSEAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Joins the node of `admin_socket`, and waits until it is unsealed unless it may need a passphrase.
+/// Joins the node of `admin_socket`, and waits until it is ready unless it may need a passphrase.
 pub(super) async fn run(token_file: &Path, admin_socket: &Path, context: &Context) -> Result<(), Failure> {
     let token = read_token(token_file)?;
     let channel = wait_for_admin_socket(admin_socket).await?;
@@ -43,7 +43,11 @@ pub(super) async fn run(token_file: &Path, admin_socket: &Path, context: &Contex
     let socket = admin_socket.display();
     let next = format!("; unless it has a passphrase file, run `chancery seal unseal --socket {socket}`");
     let text = format!("joined the cluster as {node}{}", if status.sealed { next.as_str() } else { "" });
-    context.print_as(&json!({ "node": node, "sealed": status.sealed }), &text)
+    context.print_as(&json!({ "node": node, "sealed": status.sealed }), &text)?;
+    if !status.sealed {
+        wait_until_ready(&channel).await;
+    }
+    Ok(())
 }
 
 fn read_token(file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {

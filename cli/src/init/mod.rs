@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chancery_client::Error;
-use chancery_client::proto::cluster::v1::{InitRequest, InitResponse};
+use chancery_client::proto::cluster::v1::{InitRequest, InitResponse, SealStatus};
 use clap::{ArgGroup, Args};
 use cli_common::admin_socket::{POLL_INTERVAL, admin_channel, seal_status};
 use cli_common::enrollment::{Enrollment, KeyProtectionArgs, save_profile, trust_document};
 use cli_common::input::values::{format_date, from_wire_time};
-use cli_common::output::Show;
 use cli_common::output::fields::rfc3339;
+use cli_common::output::{Show, note};
 use cli_common::{Context, Exit, Failure};
 use crypto::SecretBytes;
 use proto::rpc::RpcChannel as _;
@@ -31,6 +31,7 @@ use types::{OperatorName, Reason, SpkiHash, TrustDomain};
 
 use self::created::Created;
 use crate::shared::shares::{ShareArgs, save_shares};
+use crate::shared::startup::poll_while_starting;
 
 /// Time that a node has to open its admin socket.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -185,7 +186,10 @@ async fn initialize(mut args: InitArgs, socket: &Path, context: &Context) -> Res
     let shares = std::mem::take(&mut response.seal_shares);
     save_shares(shares_dir, shares.into_iter().map(|share| SecretBytes::from_vec(share.into_bytes())));
     let view = InitView::save(response, credentials_dir.as_ref(), context, &channel).await?;
-    context.print(&InitView { seal_shares_dir: args.shares.seal_shares_dir, ..view })
+    context.print(&InitView { seal_shares_dir: args.shares.seal_shares_dir, ..view })?;
+    // Wait last, so that an interruption loses neither the shares nor the profile.
+    wait_until_ready(&channel).await;
+    Ok(())
 }
 
 impl InitView {
@@ -232,6 +236,15 @@ fn check_no_cluster(context: &Context) -> Result<(), Failure> {
 /// Returns whether the node rejected an `InitRequest` without changing anything.
 fn is_refused(status: &tonic::Status) -> bool {
     matches!(Error::from_status(status).reason(), Some(Reason::InvalidArgument | Reason::AlreadyInitialized))
+}
+
+/// Waits until a new node is ready, because the user's next command may need its certificates or the bundle. Only warns
+/// if it is not, because the node belongs to the cluster either way.
+async fn wait_until_ready(node: &Channel) {
+    let status = poll_while_starting(async || seal_status(node).await, |status: &SealStatus| !status.ready).await;
+    if !status.is_ok_and(|status| status.ready) {
+        note("warning: the node is not ready yet: see `chancery cluster status` and the node's log");
+    }
 }
 
 /// Connects to the admin socket of a node that may have just been started.

@@ -11,5 +11,6 @@ pub(crate) mod node_args;
 #[cfg(feature = "server")]
 pub(crate) mod replay_view;
 pub(crate) mod shares;
+pub(crate) mod startup;
 #[cfg(feature = "server")]
 pub(crate) mod stop_signal;

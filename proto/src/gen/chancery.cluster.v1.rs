@@ -1158,7 +1158,7 @@ pub struct NodeStatus {
     /// Number of log entries by which the node is behind the responding node.
     #[prost(uint64, tag = "6")]
     pub lag: u64,
-    /// Whether the node replied to the responding node's status probe within 500 ms.
+    /// Whether the node replied to the responding node's status probe within 1.5 seconds.
     #[prost(bool, tag = "7")]
     pub reachable: bool,
     /// Whether the node is sealed. False if it is unreachable.
@@ -1202,6 +1202,10 @@ pub struct NodeStatus {
     /// Whether the node cannot be unsealed because its files are damaged. `unhealthy_reason` has the repair.
     #[prost(bool, tag = "20")]
     pub damaged: bool,
+    /// Whether the node was unsealed in the last 10 seconds, and lacks only its first lease or its certificates. Such a
+    /// node is expected to be healthy soon.
+    #[prost(bool, tag = "21")]
+    pub starting: bool,
 }
 /// The status of the backup destination, as seen by one node.
 #[derive(Debug)]
@@ -1661,6 +1665,9 @@ pub struct SealStatus {
     /// Why the right secret does not unseal the node, such as a damaged file, and what to do. Empty if no cause is known.
     #[prost(string, tag = "9")]
     pub failure: ::prost::alloc::string::String,
+    /// Whether the node is ready to serve requests, as on `/readyz`.
+    #[prost(bool, tag = "10")]
+    pub ready: bool,
 }
 /// One seal of a node.
 #[derive(Debug)]

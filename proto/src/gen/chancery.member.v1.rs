@@ -96,6 +96,9 @@ pub struct HelloResponse {
     /// Why the node cannot use the HSM key of a certificate issuer. Empty if it can use all of them.
     #[prost(string, tag = "21")]
     pub hsm_problem: ::prost::alloc::string::String,
+    /// Whether the node was unsealed in the last 10 seconds, and lacks only its first lease or its certificates.
+    #[prost(bool, tag = "22")]
+    pub starting: bool,
 }
 /// A node whose identity is claimed by more than one process.
 #[derive(Debug)]

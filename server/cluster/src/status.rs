@@ -14,6 +14,8 @@ use crate::clones::CloneDetector;
 
 /// Builds this node's status for a `Hello` response.
 pub fn hello_response(node: &Node) -> wire::HelloResponse {
+    // Check this first, or a node that becomes ready in between would be reported as neither starting nor ready.
+    let starting = node.is_becoming_ready();
     // Low disk space makes a node unhealthy but leaves `/readyz` alone: the node still decrypts, and a load balancer
     // would otherwise drop every node when all disks fill at the same rate.
     let not_ready = node.check_ready().and_then(|()| node.unsealed()?.check_disk_space()).err();
@@ -50,6 +52,7 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
                     .map(|failure| wire::DestinationFailure { start_ms: failure.since.0, reason: failure.reason }),
                 protection_stalled: unsealed.protection.is_stalled(),
                 ready,
+                starting,
                 not_ready_reason,
                 signers: signers(&unsealed),
                 damaged: false,

@@ -36,7 +36,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts `node` and initializes a cluster on it, with `operator_key` as the key of the first operator.
+    /// Starts `node`, initializes a cluster on it, and waits until it is ready. `operator_key` becomes the key of the
+    /// first operator.
     pub async fn init(node: &mut Node, trust_domain: &str, operator_key: &P256Signer) -> Result<Self, BoxError> {
         node.start()?;
         node.wait_for_startup()?;
@@ -48,6 +49,7 @@ impl Cluster {
             ..Default::default()
         };
         let response = unix_channel(&node.admin_socket()).await?.unary(request).await?.into_inner();
+        wait_until("the first node to be ready", async || node.is_ready()).await?;
         let id = ClusterId::from_hex(&response.cluster_id).ok_or("init returned an invalid cluster ID")?;
         let key_hash = SpkiHash::from_hex(&response.cluster_key_hash).ok_or("init returned an invalid key hash")?;
         let operator = Identity::self_signed(operator_key, "operators/root", now())?;

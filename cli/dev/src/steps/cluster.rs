@@ -64,7 +64,9 @@ async fn bootstrap(cluster: &mut DevCluster) -> Result<(), StepError> {
     let profile = init(cluster, &socket).await?;
     let admin = CredentialsDir::open(cluster.layout.path(DevPrincipal::Operator.dir_name()))?;
     admin.write_profile(&profile)?;
-    cluster.connect(vec![cluster.first_node_address()?]).await?;
+    let address = cluster.first_node_address()?;
+    reconnect(cluster, &[address]).await?;
+    status::wait_until(cluster, |status, _| status::not_ready_reason(status, 1)).await?;
     for index in 1..cluster.nodes.len() {
         join(cluster, index).await?;
     }

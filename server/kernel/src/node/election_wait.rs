@@ -14,8 +14,6 @@ use crate::node::unsealed::{StateView, UnsealedNode, no_leader};
 
 /// How often a waiting call checks whether the leader has changed or is lost.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How often a waiting call checks whether a node that has just been unsealed is ready.
-const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause between two attempts is the time since the first one, divided by this.
 const BACKOFF_DIVISOR: u32 = 20;
 
@@ -64,14 +62,6 @@ impl ElectionWait {
         }
     }
 
-    /// Waits while a node that has just been unsealed obtains its first lease and its certificates.
-    pub(crate) async fn for_startup(self, node: &Node) {
-        let started = Instant::now();
-        while started.elapsed() < self.max && node.is_becoming_ready() {
-            sleep(READY_POLL_INTERVAL).await;
-        }
-    }
-
     /// Waits until a quorum confirms a leader, unless the leader is lost or the client can try another node.
     pub(crate) async fn for_leader(self, unsealed: &UnsealedNode) {
         if !self.can_fail_over {
@@ -86,25 +76,6 @@ impl Node {
         if let Ok(unsealed) = self.unsealed() {
             ElectionWait::default().for_lease(&unsealed).await;
         }
-    }
-
-    /// Waits until a node that has just been unsealed is ready, or is not expected to be soon.
-    pub async fn await_startup(&self) {
-        ElectionWait::default().for_startup(self).await;
-    }
-
-    /// Returns whether the node was unsealed recently, and lacks only what it can expect to get from the cluster.
-    fn is_becoming_ready(&self) -> bool {
-        let unsealed_at = *self.unsealed_at.lock();
-        if unsealed_at.is_none_or(|at| at.elapsed() >= CALL_TIMEOUT.to_std()) {
-            return false;
-        }
-        let Err(refusal) = self.check_ready() else {
-            *self.unsealed_at.lock() = None;
-            return false;
-        };
-        matches!(refusal.reason, Reason::NodeNotReady | Reason::NoAuthority)
-            && self.unsealed().is_ok_and(|unsealed| unsealed.check_alive().is_ok() && !unsealed.is_leader_lost())
     }
 }
 

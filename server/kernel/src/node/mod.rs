@@ -339,6 +339,20 @@ impl Node {
         })
     }
 
+    /// Returns whether the node was unsealed recently, and lacks only its first lease or its certificates.
+    pub fn is_becoming_ready(&self) -> bool {
+        let unsealed_at = *self.unsealed_at.lock();
+        if unsealed_at.is_none_or(|at| at.elapsed() >= crate::limits::CALL_TIMEOUT.to_std()) {
+            return false;
+        }
+        let Err(refusal) = self.check_ready() else {
+            *self.unsealed_at.lock() = None;
+            return false;
+        };
+        matches!(refusal.reason, Reason::NodeNotReady | Reason::NoAuthority)
+            && self.unsealed().is_ok_and(|unsealed| unsealed.check_alive().is_ok() && !unsealed.is_leader_lost())
+    }
+
     /// Checks that this node has not been removed, according to its local state.
     ///
     /// # Errors

@@ -267,9 +267,6 @@ async fn accept_and_execute<T>(
     let unsealed = node.accept_request(query.action)?;
     if query.requires_lease {
         context.wait.for_lease(&unsealed).await;
-    } else if query.action == Action::GetClusterStatus {
-        // Clients retry other calls that come too early, but they would take this response for a failure of the node.
-        context.wait.for_startup(node).await;
     }
     execute_with_options(node, &unsealed, query, &context.credentials, context.read_options).await
 }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use proto::audit::v1 as audit;
 use proto::ca::v1 as ca_wire;
-use proto::cluster::v1::GetStatusRequest;
 use proto::kms::v1 as kms;
 use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
@@ -21,6 +20,7 @@ use crate::node_join::ShamirCluster;
 use crate::support::{Cluster, ClusterSpec, Operator, create_join_token, create_key, wait_until, write_private_file};
 
 const EXIT_UNAVAILABLE: i32 = 8;
+const PASSPHRASE: &str = "correct horse battery staple";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_is_ready_when_init_returns() {
@@ -30,12 +30,14 @@ async fn node_is_ready_when_init_returns() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_waits_for_a_node_that_is_starting() {
-    let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
-    let client = cluster.client().await;
+    let spec = ClusterSpec { passphrase: Some(PASSPHRASE), ..ClusterSpec::with_nodes(1) };
+    let mut cluster = Cluster::start(spec).await;
     cluster.nodes[0].stop();
-    cluster.nodes[0].start(&[]);
-    let status = client.cluster().status(GetStatusRequest {}).await.expect("responds");
-    assert!(status.nodes[0].healthy, "{status:?}");
+    cluster.nodes[0].start_without_passphrase(&[]);
+    let file = write_private_file(cluster.scratch_dir().join("passphrase"), PASSPHRASE);
+    let socket = cluster.nodes[0].admin_socket();
+    run(&cluster, &["seal", "unseal", "--socket", path_str(&socket), "--seal-passphrase-file", path_str(&file)], 0);
+    run(&cluster, &["cluster", "status"], 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,7 +122,7 @@ async fn cluster_wide_commands_report_unreachable_nodes() {
         output.status.success() && String::from_utf8_lossy(&output.stdout).contains("\"127.0.0.1:1\"")
     })
     .await;
-    let passphrase = write_private_file(cluster.scratch_dir().join("passphrase"), "correct horse battery staple");
+    let passphrase = write_private_file(cluster.scratch_dir().join("passphrase"), PASSPHRASE);
     let add = ["seal", "add", "--type", "passphrase", "--seal-passphrase-file", path_str(&passphrase)];
     for command in [&["audit", "verify"][..], &add] {
         let output = run(&cluster, &[command, &["--addr", &first]].concat(), EXIT_UNAVAILABLE);

@@ -216,6 +216,10 @@ impl Cluster {
         let formed = admin.unary(init).await.expect("forms").into_inner();
         cluster.shares = formed.seal_shares;
         cluster.cluster_key_hash = SpkiHash::from_hex(&formed.cluster_key_hash).expect("parse cluster key hash");
+        wait_until("the first node to be ready", || async {
+            cluster.get_from_health_port(0, "/readyz").await.starts_with("HTTP/1.1 200")
+        })
+        .await;
         let client = cluster.operator_client(&[0]).await;
         cluster.wait_for_voters(&client, 1).await;
         if let Some(lease) = lease {

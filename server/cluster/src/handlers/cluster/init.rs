@@ -19,13 +19,10 @@ impl CustomRequest<ClusterFeature> for wire::InitRequest {
             let text = "a cluster can only be initialized through its first node's admin socket: run `chancery init` on that host";
             return Err(Refusal::new(Reason::PermissionDenied, text));
         }
-        let owned = Arc::clone(node);
+        let node = Arc::clone(node);
         // Finish even if the caller disconnects. An interrupted `init` would leave Raft running with nothing to stop
         // it.
-        let response = run_to_completion(async move { init::init_cluster(&owned, self).await }).await?;
-        // The caller's next step may need the API root, the bundle or a CA that signs.
-        node.await_startup().await;
-        Ok(Response::new(response))
+        run_to_completion(async move { init::init_cluster(&node, self).await }).await.map(Response::new)
     }
 }
 

@@ -334,6 +334,7 @@ fn node_status(state: &State, members: &Members, probe: &NodeProbe<'_>) -> wire:
         reachable: hello.is_some(),
         sealed: hello.is_some_and(|hello| hello.sealed),
         damaged: hello.is_some_and(|hello| hello.damaged),
+        starting: hello.is_some_and(|hello| hello.starting),
         authority_state: authority.map(|authority| authority.state.to_string()).unwrap_or_default(),
         authority_expire_time: authority.and_then(|authority| {
             let expiry = if authority.state == ca::AuthorityState::Active {

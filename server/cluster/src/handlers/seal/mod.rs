@@ -197,6 +197,7 @@ pub(crate) fn seal_status_with(node: &Arc<Node>, record: Option<&seal::SealRecor
         seal_type: seal_type_name(record, node),
         slots: record.into_iter().flat_map(|record| record.slots()).map(slot).collect(),
         initialized,
+        ready: node.check_ready().is_ok(),
         node: number,
         threshold: quorum.map_or(0, |quorum| quorum.threshold.into()),
         progress: shares_given.unwrap_or(0).into(),

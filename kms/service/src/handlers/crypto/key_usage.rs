@@ -85,18 +85,22 @@ async fn consume_prefix<'a>(
     let mut versions = Vec::with_capacity(sizes.len());
     let mut shortfall = None;
     let mut chunk_len = sizes.len();
+    let mut retry = Retry::AfterRead;
     while chunk_len > 0 && versions.len() < sizes.len() {
         let remaining = sizes.get(versions.len()..).unwrap_or_default();
         let chunk = remaining.get(..chunk_len).unwrap_or(remaining);
         let amount = Usage { uses: chunk.len() as u64, bytes: chunk.iter().sum::<usize>() as u64 };
-        match consume(&current, key_use, amount).await {
+        match consume(&current, key_use, amount, retry).await {
             Ok((newer, version)) => {
                 versions.extend(std::iter::repeat_n(version, chunk.len()));
                 current = newer;
+                // This use may have made the key rotate.
+                retry = Retry::AfterRead;
             }
             Err(refusal) => {
                 chunk_len = if refusal.reason == Reason::UsageExhausted { chunk.len() / 2 } else { 0 };
                 shortfall = Some(refusal);
+                retry = Retry::WithLocalState;
             }
         }
     }
@@ -111,7 +115,7 @@ pub(crate) async fn consume_exact<'a>(
     key_use: KeyUse<'_>,
     amount: Usage,
 ) -> Result<(QueryContext<'a>, u32), Refusal> {
-    consume(context, key_use, amount).await.inspect_err(|refusal| {
+    consume(context, key_use, amount, Retry::AfterRead).await.inspect_err(|refusal| {
         QuotaCache::of(context.node, context.unsealed).count_refused();
         record_denied_use(context, key_use, 1, refusal);
     })
@@ -127,6 +131,15 @@ fn record_denied_use(context: &QueryContext<'_>, key_use: KeyUse<'_>, times: usi
     }
 }
 
+/// How to try again after a refusal that a stale state may have caused.
+#[derive(Clone, Copy)]
+enum Retry {
+    /// After a linearizable read.
+    AfterRead,
+    /// With this node's current state, because the call has just tried such a read.
+    WithLocalState,
+}
+
 /// Consumes `amount`, and returns a context with the state to use, and the key version.
 ///
 /// If the version is exhausted in this node's state, retries with a fresh state, which may have a newer version.
@@ -135,24 +148,29 @@ async fn consume<'a>(
     context: &QueryContext<'a>,
     key_use: KeyUse<'_>,
     amount: Usage,
+    retry: Retry,
 ) -> Result<(QueryContext<'a>, u32), Refusal> {
     match try_consume(context, key_use, amount).await {
         Ok((number, consumed)) => recheck_after_wait(context, key_use, number, consumed),
         Err(QuotaError::MaybeStale(refusal)) => {
-            Box::pin(consume_with_fresh_state(context, key_use, amount, refusal)).await
+            Box::pin(consume_with_fresh_state(context, key_use, amount, retry, refusal)).await
         }
         Err(QuotaError::Refused(refusal)) => Err(refusal),
     }
 }
 
-/// Retries after a linearizable read.
+/// Retries with a newer state. Returns `refusal` if there is none.
 async fn consume_with_fresh_state<'a>(
     context: &QueryContext<'a>,
     key_use: KeyUse<'_>,
     amount: Usage,
+    retry: Retry,
     refusal: Refusal,
 ) -> Result<(QueryContext<'a>, u32), Refusal> {
-    let state = context.unsealed.fresh_state().await.map_err(|_| refusal)?;
+    let state = match retry {
+        Retry::AfterRead => context.unsealed.fresh_state().await.map_err(|_| refusal)?,
+        Retry::WithLocalState => context.unsealed.state(),
+    };
     let current = QueryContext { state, ..*context };
     reauthorize(&current, key_use.target, key_use.key)?;
     match try_consume(&current, key_use, amount).await {

@@ -92,7 +92,7 @@ async fn run_interruptible(cli: Cli) -> Option<Result<(), Failure>> {
     }
     tokio::select! {
         outcome = dispatch(cli) => Some(outcome),
-        _ = tokio::signal::ctrl_c() => None,
+        () = shared::interrupt::interrupted(tokio::signal::ctrl_c) => None,
     }
 }
 

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "server")]
 pub(crate) mod backups;
+pub(crate) mod interrupt;
 #[cfg(feature = "server")]
 pub(crate) mod join_token;
 #[cfg(feature = "server")]

@@ -143,7 +143,7 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
             let fetch = async || client.cluster().status(GetStatusRequest {}).await;
             // A node that is starting can also make others unhealthy, if it is the one that signs for them.
             let has_starting_node = |status: &ClusterStatus| status.nodes.iter().any(|node| node.starting);
-            let status = poll_while_starting(fetch, has_starting_node).await?;
+            let status = poll_while_starting(context.timeout(), fetch, has_starting_node).await?;
             context.print_message(&status, status_text)?;
             // Cluster time advances only with a leader.
             status

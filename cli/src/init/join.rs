@@ -45,7 +45,7 @@ pub(super) async fn run(token_file: &Path, admin_socket: &Path, context: &Contex
     let text = format!("joined the cluster as {node}{}", if status.sealed { next.as_str() } else { "" });
     context.print_as(&json!({ "node": node, "sealed": status.sealed }), &text)?;
     if !status.sealed {
-        wait_until_ready(&channel).await;
+        wait_until_ready(&channel, context).await;
     }
     Ok(())
 }

@@ -192,7 +192,7 @@ async fn initialize(mut args: InitArgs, socket: &Path, context: &Context) -> Res
     let view = InitView::save(response, credentials_dir.as_ref(), context, &channel).await?;
     context.print(&InitView { seal_shares_dir: args.shares.seal_shares_dir, ..view })?;
     drop(deferral);
-    wait_until_ready(&channel).await;
+    wait_until_ready(&channel, context).await;
     Ok(())
 }
 
@@ -244,8 +244,9 @@ fn is_refused(status: &tonic::Status) -> bool {
 
 /// Waits until a new node is ready, because the user's next command may need its certificates or the bundle. Only warns
 /// if it is not, because the node belongs to the cluster either way.
-async fn wait_until_ready(node: &Channel) {
-    let status = poll_while_starting(async || seal_status(node).await, |status: &SealStatus| !status.ready).await;
+async fn wait_until_ready(node: &Channel, context: &Context) {
+    let fetch = async || seal_status(node).await;
+    let status = poll_while_starting(context.timeout(), fetch, |status: &SealStatus| !status.ready).await;
     if !status.is_ok_and(|status| status.ready) {
         note("warning: the node is not ready yet: see `chancery cluster status` and the node's log");
     }

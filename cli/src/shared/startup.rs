@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Fetches a status until `is_starting` is false or the time is up, and returns the last one.
+/// Fetches a status until `is_starting` is false or `timeout` has passed, and returns the last one.
 pub(crate) async fn poll_while_starting<T, E>(
+    timeout: Duration,
     fetch: impl AsyncFn() -> Result<T, E>,
     is_starting: fn(&T) -> bool,
 ) -> Result<T, E> {
-    let deadline = Instant::now() + STARTUP_TIMEOUT;
+    let deadline = Instant::now() + timeout;
     loop {
         let status = fetch().await?;
         if !is_starting(&status) || Instant::now() >= deadline {

@@ -19,7 +19,7 @@ const TOKEN_BYTES_MAX: usize = 16 * 1_024;
 /// Time that an admitted node has to get the root key.
 const UNSEAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Joins the node of `admin_socket`, and waits until it is ready unless it may need a passphrase.
+/// Joins the node of `admin_socket`, and waits until it is ready unless it needs a passphrase.
 pub(super) async fn run(token_file: &Path, admin_socket: &Path, context: &Context) -> Result<(), Failure> {
     let token = read_token(token_file)?;
     let channel = wait_for_admin_socket(admin_socket).await?;
@@ -30,7 +30,7 @@ pub(super) async fn run(token_file: &Path, admin_socket: &Path, context: &Contex
     let deadline = Instant::now() + UNSEAL_TIMEOUT;
     let status = loop {
         let status = seal_status(&channel).await?;
-        if !status.sealed || status.seal_type == "passphrase" {
+        if !status.sealed || (status.seal_type == "passphrase" && !status.unsealing) {
             break status;
         }
         if Instant::now() > deadline {
@@ -41,7 +41,7 @@ pub(super) async fn run(token_file: &Path, admin_socket: &Path, context: &Contex
     };
     let node = NodeName(status.node);
     let socket = admin_socket.display();
-    let next = format!("; unless it has a passphrase file, run `chancery seal unseal --socket {socket}`");
+    let next = format!("; set its seal passphrase with `chancery seal unseal --socket {socket}`");
     let text = format!("joined the cluster as {node}{}", if status.sealed { next.as_str() } else { "" });
     context.print_as(&json!({ "node": node, "sealed": status.sealed }), &text)?;
     if !status.sealed {

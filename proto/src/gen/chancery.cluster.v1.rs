@@ -1202,8 +1202,8 @@ pub struct NodeStatus {
     /// Whether the node cannot be unsealed because its files are damaged. `unhealthy_reason` has the repair.
     #[prost(bool, tag = "20")]
     pub damaged: bool,
-    /// Whether the node was unsealed in the last 10 seconds, and lacks only its first lease or its certificates. Such a
-    /// node is expected to be healthy soon.
+    /// Whether the node was started, admitted or unsealed in the last 10 seconds, and is expected to be healthy soon: it is
+    /// unsealing itself, or lacks only its first lease or its certificates.
     #[prost(bool, tag = "21")]
     pub starting: bool,
 }
@@ -1668,6 +1668,9 @@ pub struct SealStatus {
     /// Whether the node is ready to serve requests, as on `/readyz`.
     #[prost(bool, tag = "10")]
     pub ready: bool,
+    /// Whether the node is sealed, but is trying to unseal without an operator.
+    #[prost(bool, tag = "11")]
+    pub unsealing: bool,
 }
 /// One seal of a node.
 #[derive(Debug)]

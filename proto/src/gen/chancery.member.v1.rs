@@ -96,7 +96,7 @@ pub struct HelloResponse {
     /// Why the node cannot use the HSM key of a certificate issuer. Empty if it can use all of them.
     #[prost(string, tag = "21")]
     pub hsm_problem: ::prost::alloc::string::String,
-    /// Whether the node was unsealed in the last 10 seconds, and lacks only its first lease or its certificates.
+    /// Whether the node is expected to be ready soon, as in `NodeStatus.starting`.
     #[prost(bool, tag = "22")]
     pub starting: bool,
 }

@@ -71,6 +71,7 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
             cluster_id: membership.cluster().0.to_vec(),
             sealed: true,
             damaged: node.is_damaged(),
+            starting,
             not_ready_reason,
             ..Default::default()
         },

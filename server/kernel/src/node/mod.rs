@@ -114,10 +114,10 @@ pub struct Node {
     pub started: CancellationToken,
     /// True while the node is about to be removed and accepts no requests, so that its audit log is complete.
     pub refuses_requests: AtomicBool,
-    /// True from startup until the first unseal, if the node can unseal without an operator.
+    /// True from startup until the node is first sealed again, if it can unseal without an operator.
     starting: AtomicBool,
-    /// When the node was last unsealed. `None` once a call has found it ready.
-    unsealed_at: Mutex<Option<Instant>>,
+    /// When the node started or entered its phase. `None` once a call has found it ready.
+    phase_entered_at: Mutex<Option<Instant>>,
     /// Why the last unseal failed, unless a wrong secret was the cause.
     unseal_failure: Mutex<Option<UnsealFailure>>,
     /// Why the node has halted, if it has.
@@ -221,7 +221,7 @@ impl Node {
             drain,
             refuses_requests: AtomicBool::new(false),
             starting: AtomicBool::new(auto_unseal),
-            unsealed_at: Mutex::default(),
+            phase_entered_at: Mutex::new(Some(Instant::now())),
             unseal_failure: Mutex::default(),
             halt_reason: OnceLock::new(),
         })
@@ -267,11 +267,15 @@ impl Node {
 
     /// Changes the phase. The caller serializes such changes.
     pub fn set_phase(&self, phase: Phase) {
-        if matches!(phase, Phase::Unsealed(_)) {
+        // Cleared only when the node leaves this phase, so that no caller finds it sealed and no longer starting just
+        // before its first unseal.
+        if matches!(self.phase(), Phase::Unsealed(_)) {
             self.starting.store(false, Ordering::Relaxed);
-            *self.unseal_failure.lock() = None;
-            *self.unsealed_at.lock() = Some(Instant::now());
         }
+        if matches!(phase, Phase::Unsealed(_)) {
+            *self.unseal_failure.lock() = None;
+        }
+        *self.phase_entered_at.lock() = Some(Instant::now());
         *self.phase.write() = phase;
     }
 
@@ -339,14 +343,23 @@ impl Node {
         })
     }
 
-    /// Returns whether the node was unsealed recently, and lacks only its first lease or its certificates.
+    /// Returns whether the node is sealed, but is trying to unseal without an operator.
+    pub fn is_unsealing(&self) -> bool {
+        matches!(self.phase(), Phase::Sealed(_) | Phase::Admitted(_)) && self.starting.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the node was started, admitted or unsealed recently, and is expected to be ready soon: it is
+    /// unsealing itself, or lacks only its first lease or its certificates.
     pub fn is_becoming_ready(&self) -> bool {
-        let unsealed_at = *self.unsealed_at.lock();
-        if unsealed_at.is_none_or(|at| at.elapsed() >= crate::limits::CALL_TIMEOUT.to_std()) {
+        let entered_at = *self.phase_entered_at.lock();
+        if entered_at.is_none_or(|at| at.elapsed() >= crate::limits::CALL_TIMEOUT.to_std()) {
             return false;
         }
+        if self.is_unsealing() {
+            return true;
+        }
         let Err(refusal) = self.check_ready() else {
-            *self.unsealed_at.lock() = None;
+            *self.phase_entered_at.lock() = None;
             return false;
         };
         matches!(refusal.reason, Reason::NodeNotReady | Reason::NoAuthority)

@@ -41,6 +41,20 @@ async fn status_waits_for_a_node_that_is_starting() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn init_join_waits_for_a_node_with_a_passphrase_file() {
+    let spec = ClusterSpec { passphrase: Some(PASSPHRASE), ..ClusterSpec::with_nodes(1) };
+    let mut cluster = Cluster::start(spec).await;
+    let token = create_join_token(&cluster.client().await, None).await;
+    let file = write_private_file(cluster.scratch_dir().join("token"), &token);
+    let index = cluster.add_node();
+    cluster.nodes[index].start(&["--wait-for-token"]);
+    let socket = cluster.nodes[index].admin_socket();
+    let output = run(&cluster, &["init", "--socket", path_str(&socket), "--join", path_str(&file)], 0);
+    assert_eq!(output.trim(), "joined the cluster as node-2");
+    assert!(cluster.nodes[index].is_ready());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_joining_after_key_disable_gets_lease() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let client = cluster.client().await;

@@ -183,6 +183,8 @@ pub(crate) fn seal_status(node: &Arc<Node>) -> wire::SealStatus {
 
 /// Returns the status that the node would have with the seals in `record`.
 pub(crate) fn seal_status_with(node: &Arc<Node>, record: Option<&seal::SealRecord>) -> wire::SealStatus {
+    // Check this first, or a node that unseals in between would seem to need an operator.
+    let unsealing = node.is_unsealing();
     let (sealed, initialized, number) = match node.phase() {
         Phase::Empty => (false, false, 0),
         Phase::Admitted(membership) | Phase::Sealed(membership) => (true, true, membership.node().0),
@@ -197,6 +199,7 @@ pub(crate) fn seal_status_with(node: &Arc<Node>, record: Option<&seal::SealRecor
         seal_type: seal_type_name(record, node),
         slots: record.into_iter().flat_map(|record| record.slots()).map(slot).collect(),
         initialized,
+        unsealing: sealed && unsealing,
         ready: node.check_ready().is_ok(),
         node: number,
         threshold: quorum.map_or(0, |quorum| quorum.threshold.into()),

@@ -97,9 +97,15 @@ impl Cluster {
 
     /// Starts an additional node with a join token and `flags`, and returns its index. Does not wait for it to join.
     pub(crate) fn join(&mut self, token: &str, flags: &[&str]) -> usize {
+        let index = self.add_node();
+        self.nodes[index].join_with_flags(token, flags);
+        index
+    }
+
+    /// Adds a node that has not been started, and returns its index.
+    pub(crate) fn add_node(&mut self) -> usize {
         let index = self.nodes.len();
         self.nodes.push(Node::new(self.dir.path(), index + 1, self.spec));
-        self.nodes[index].join_with_flags(token, flags);
         index
     }
 

@@ -23,7 +23,7 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Publishes this node's authorities until the node is sealed or stopped.
 pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     let publish = async {
-        // `Init` waits for the first authority, which can be published as soon as the node has its lease.
+        // `chancery init` waits for the first authority, which can be published as soon as the node has its lease.
         let started = Instant::now();
         while !unsealed.has_leader_and_lease() && started.elapsed() < TICK_INTERVAL {
             tokio::time::sleep(LEASE_POLL_INTERVAL).await;

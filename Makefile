@@ -36,6 +36,7 @@ TEST_VENV = $(TOOLS)/test-venv
 # Selecting tests/shared-build too gives the libraries the features of the workspace's build, so none is compiled again.
 ONE_CRATE = --package shared-build --package "$$(cargo pkgid --manifest-path $(CRATE)/Cargo.toml)"
 test: ## Test the workspace, or one crate: CRATE=server/state, with an optional filter TEST=aliases
+	@test -f "$(or $(CRATE),.)/Cargo.toml" || { echo "set CRATE to a crate's directory, such as server/state" >&2; exit 2; }
 	cargo test --locked $(if $(CRATE),$(ONE_CRATE),--workspace) $(TEST)
 
 check: ## Run the quick check before a commit: format, Clippy and tests/tidy
@@ -141,7 +142,7 @@ sim-plants: sim-build ## Check that the Raft simulation finds each deliberate bu
 	$(SIM) plants $(SEED)
 
 # See tests/model/README.md. Requires a C compiler. Installing spin requires root and Debian or Ubuntu.
-model: ## Check the design of continuous backup with the model checker spin
+model: ## Check the design of continuous backup with the model checker spin. Installing it needs root
 	command -v spin >/dev/null || { $(APT_INSTALL) spin; }
 	tests/model/run target/model
 

@@ -295,7 +295,7 @@ pub async fn wait_until(description: &str, condition: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out waiting until {description}"));
+    assert!(tokio::time::timeout(TIMEOUT, poll).await.is_ok(), "timed out waiting until {description}");
 }
 
 /// Sequentially proposes `count` lines that start with `prefix`.

@@ -92,7 +92,7 @@ async fn run_interruptible(cli: Cli) -> Option<Result<(), Failure>> {
     }
     tokio::select! {
         outcome = dispatch(cli) => Some(outcome),
-        () = shared::interrupt::interrupted(tokio::signal::ctrl_c) => None,
+        _ = tokio::signal::ctrl_c() => None,
     }
 }
 

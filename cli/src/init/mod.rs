@@ -30,9 +30,9 @@ use transport::credentials::CredentialsDir;
 use types::{OperatorName, Reason, SpkiHash, TrustDomain};
 
 use self::created::Created;
-use crate::shared::interrupt::defer_interrupt;
 use crate::shared::shares::{ShareArgs, save_shares};
 use crate::shared::startup::poll_while_starting;
+use crate::shared::stop_signal::finish_despite_signal;
 
 /// Time that a node has to open its admin socket.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -177,23 +177,24 @@ async fn initialize(mut args: InitArgs, socket: &Path, context: &Context) -> Res
     let read_passphrase = || args.seal_passphrase("new seal passphrase");
     let has_file = args.seal_passphrase_file.is_some();
     let passphrase = has_file.then(read_passphrase).transpose()?;
-    // The node completes the request in any case, and its response has the only copy of the shares.
-    let deferral = defer_interrupt().await;
-    let mut result = channel.unary(request(passphrase)).await;
-    // Only the node knows whether it has its own passphrase file, so ask after it has refused.
-    let may_need_passphrase = matches!(status.seal_type.as_str(), "passphrase" | "") && shares_dir.is_none();
-    if can_ask && may_need_passphrase && !has_file && result.as_ref().is_err_and(is_refused) {
-        result = channel.unary(request(Some(read_passphrase()?))).await;
-    }
-    let mut response = result.map_err(|status| Error::from_status(&status))?.into_inner();
-    created.keep();
-    let shares = std::mem::take(&mut response.seal_shares);
-    save_shares(shares_dir, shares.into_iter().map(|share| SecretBytes::from_vec(share.into_bytes())));
-    let view = InitView::save(response, credentials_dir.as_ref(), context, &channel).await?;
-    context.print(&InitView { seal_shares_dir: args.shares.seal_shares_dir, ..view })?;
-    drop(deferral);
-    wait_until_ready(&channel, context).await;
-    Ok(())
+    // The node completes the request even if this process ends, and its response has the only copy of the shares.
+    finish_despite_signal(async {
+        let mut result = channel.unary(request(passphrase)).await;
+        // Only the node knows whether it has its own passphrase file, so ask after it has refused.
+        let may_need_passphrase = matches!(status.seal_type.as_str(), "passphrase" | "") && shares_dir.is_none();
+        if can_ask && may_need_passphrase && !has_file && result.as_ref().is_err_and(is_refused) {
+            result = channel.unary(request(Some(read_passphrase()?))).await;
+        }
+        let mut response = result.map_err(|status| Error::from_status(&status))?.into_inner();
+        created.keep();
+        let shares = std::mem::take(&mut response.seal_shares);
+        save_shares(shares_dir, shares.into_iter().map(|share| SecretBytes::from_vec(share.into_bytes())));
+        let view = InitView::save(response, credentials_dir.as_ref(), context, &channel).await?;
+        context.print(&InitView { seal_shares_dir: args.shares.seal_shares_dir.clone(), ..view })?;
+        wait_until_ready(&channel, context).await;
+        Ok(())
+    })
+    .await
 }
 
 impl InitView {

@@ -2,7 +2,6 @@
 
 #[cfg(feature = "server")]
 pub(crate) mod backups;
-pub(crate) mod interrupt;
 #[cfg(feature = "server")]
 pub(crate) mod join_token;
 #[cfg(feature = "server")]
@@ -13,5 +12,4 @@ pub(crate) mod node_args;
 pub(crate) mod replay_view;
 pub(crate) mod shares;
 pub(crate) mod startup;
-#[cfg(feature = "server")]
 pub(crate) mod stop_signal;

@@ -274,8 +274,8 @@ fn cached_decisions_equal_plain_cedar() {
     let mut request = generator.request(Action::Encrypt);
     let mut outcomes = [0_usize; 4];
     let mut hits = 0_usize;
-    // `make nightly` sets `LONG_TESTS`. Further rounds run only while cache hits or an outcome are too rare.
-    let rounds_min: usize = if std::env::var_os("LONG_TESTS").is_some() { 100 } else { 20 };
+    // Further rounds run only while cache hits or an outcome are too rare.
+    let rounds_min: usize = short_or_long(20, 100);
     for round in 1..=100 {
         // The first request after this change repeats the last one before it.
         for list in &mut statements {
@@ -382,4 +382,9 @@ fn requests_conform_to_the_schema() {
         let input = Input::new(&request, &parties, Attributes::for_action(parties.action), true);
         input.expect("converts").assert_conforms();
     }
+}
+
+/// Returns the size of a test that repeats random or timed steps: `long` if `LONG_TESTS` is set, as in `make nightly`.
+fn short_or_long<T>(short: T, long: T) -> T {
+    if std::env::var_os("LONG_TESTS").is_some() { long } else { short }
 }

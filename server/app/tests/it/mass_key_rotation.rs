@@ -16,20 +16,16 @@ use futures::{StreamExt, TryStreamExt};
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
 
-use crate::support::{Cluster, wait_until, wait_until_every};
+use crate::support::{Cluster, short_or_long, wait_until, wait_until_every};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONCURRENCY: usize = 64;
 const NAMESPACE: &str = "namespaces/storm";
 
 /// Returns the number of keys and their rotation period, which leaves time to create them. Both counts are several
-/// times what the leader rotates in one pass. `make nightly` sets `LONG_TESTS`.
+/// times what the leader rotates in one pass.
 fn key_count_and_period() -> (usize, Duration) {
-    if std::env::var_os("LONG_TESTS").is_some() {
-        (4_000, Duration::from_secs(30))
-    } else {
-        (400, Duration::from_secs(8))
-    }
+    short_or_long((400, Duration::from_secs(8)), (4_000, Duration::from_secs(30)))
 }
 
 fn name(key: usize) -> String {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::keys::{create_key, decrypt_request, disable_request, encrypt, get_key, rotate};
-use crate::support::{Cluster, WAIT_TIMEOUT, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, short_or_long, wait_until};
 use chancery_client::{Client, Error};
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
@@ -49,8 +49,7 @@ async fn acknowledged_disable_is_enforced_on_every_node() {
     // Generate writes so that the followers lag behind.
     let stop = Arc::new(AtomicBool::new(false));
     let load: Vec<_> = (0..4).map(|n| tokio::spawn(rotate_until(client.clone(), n, Arc::clone(&stop)))).collect();
-    // `make nightly` sets `LONG_TESTS`.
-    let rounds = if std::env::var_os("LONG_TESTS").is_some() { 40 } else { 12 };
+    let rounds = short_or_long(12_usize, 40);
     for round in 0..rounds {
         let entry_node = nodes[round % 3].clone();
         disable(&entry_node, &name).await.expect("disables");

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::support::keys::{create_key, decrypt_request};
-use crate::support::{Cluster, PASSPHRASE, wait_until, wait_until_every};
+use crate::support::{Cluster, PASSPHRASE, short_or_long, wait_until, wait_until_every};
 use chancery_client::Client;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
@@ -212,8 +212,8 @@ async fn node_killed_at_any_rotation_step_recovers() {
         (RotationStep::InUse, false),
         (RotationStep::OldKeyDeleted, true),
     ];
-    // `make nightly` sets `LONG_TESTS`. Every second step still includes kills of the leader and of a follower.
-    let stride = if std::env::var_os("LONG_TESTS").is_some() { 1 } else { 2 };
+    // Every second step still includes kills of the leader and of a follower.
+    let stride = short_or_long(2, 1);
     let mut last_epoch = 1;
     for (round, (step, kill_leader)) in steps.into_iter().step_by(stride).enumerate() {
         let epoch = u32::try_from(round).expect("small") + 2;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{Cluster, INIT_TIME, agent, entry_body, ns, proposal, refusal_reason, root, test_size};
+use crate::common::{Cluster, INIT_TIME, agent, entry_body, ns, proposal, refusal_reason, root, short_or_long};
 use crate::roles::{binding, create_group, update_group};
 use ca::Parent;
 use proptest::prelude::*;
@@ -744,7 +744,7 @@ fn apply_change(cluster: &mut Cluster, (kind, first, second): (u8, u8, u8)) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(test_size(32, 128)))]
+    #![proptest_config(ProptestConfig::with_cases(short_or_long(32, 128)))]
 
     /// Incremental updates must match the full list after any number of changes between two polls.
     #[test]

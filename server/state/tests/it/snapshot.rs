@@ -2,7 +2,7 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use crate::common::{
-    Cluster, INIT_TIME, entry_body, join_token, node_report, proposal, request_id, snapshot_bytes, test_size,
+    Cluster, INIT_TIME, entry_body, join_token, node_report, proposal, request_id, short_or_long, snapshot_bytes,
 };
 use expect_test::expect;
 use state::{
@@ -99,7 +99,7 @@ fn large_snapshot_is_read_completely_and_checked() {
 fn bit_flips_and_truncation_are_detected() {
     let bytes = snapshot_bytes(&sample_state());
     // The stride is shorter than the magic bytes, the row count and the hash, so that each of them is changed.
-    for offset in (0..bytes.len()).step_by(test_size(7, 1)) {
+    for offset in (0..bytes.len()).step_by(short_or_long(7, 1)) {
         let mut corrupted = bytes.clone();
         corrupted[offset] ^= 1;
         assert!(read_snapshot(&mut corrupted.as_slice()).is_err(), "flipped bit at offset {offset} was not detected");

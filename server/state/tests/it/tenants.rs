@@ -16,7 +16,7 @@ use types::{
     Refusal, Role, Scope, SubjectHash, Time,
 };
 
-use crate::common::{Cluster, edge, entry_body, ns, proposal, refusal_reason, root, test_size};
+use crate::common::{Cluster, edge, entry_body, ns, proposal, refusal_reason, root, short_or_long};
 
 /// One name is a prefix of the other, to catch errors in range scans.
 const TENANTS: [&str; 2] = ["pay", "pay-eu"];
@@ -255,7 +255,7 @@ fn automatic_rotation_takes_turns_and_stops_at_twice_the_quota() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(test_size(4, 16)))]
+    #![proptest_config(ProptestConfig::with_cases(short_or_long(4, 16)))]
 
     /// A hostile tenant takes all that it can, and keeps making the largest changes. The other tenant's results must
     /// equal those in a cluster without it.
@@ -280,7 +280,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(test_size(16, 64)))]
+    #![proptest_config(ProptestConfig::with_cases(short_or_long(16, 64)))]
 
     /// Runs one cluster with both tenants and one cluster per tenant. A single-tenant cluster skips the log indexes of
     /// the other tenant's commands, so revisions match too. Cluster-wide data is not compared: audit record indexes

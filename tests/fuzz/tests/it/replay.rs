@@ -30,8 +30,7 @@ fn every_corpus_directory_has_a_target() {
 
 /// Returns the seed, followed by copies that are truncated or have one byte changed, at evenly spaced positions.
 fn with_mutations(seed: Vec<u8>) -> Vec<Vec<u8>> {
-    // `make nightly` sets `LONG_TESTS`.
-    let positions_max = if std::env::var_os("LONG_TESTS").is_some() { 16 } else { 4 };
+    let positions_max = short_or_long(4_usize, 16);
     let mut inputs = vec![seed.clone()];
     for (at, byte) in seed.iter().enumerate().step_by(seed.len() / positions_max + 1) {
         let before = seed.split_at(at).0;
@@ -39,4 +38,9 @@ fn with_mutations(seed: Vec<u8>) -> Vec<Vec<u8>> {
         inputs.extend([before.to_vec(), [before, &[byte ^ 1], after].concat(), [before, &[0xff], after].concat()]);
     }
     inputs
+}
+
+/// Returns the size of a test that repeats random or timed steps: `long` if `LONG_TESTS` is set, as in `make nightly`.
+fn short_or_long<T>(short: T, long: T) -> T {
+    if std::env::var_os("LONG_TESTS").is_some() { long } else { short }
 }

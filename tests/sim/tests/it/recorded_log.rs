@@ -93,8 +93,7 @@ fn regenerate_recorded_log() {
 #[test]
 fn every_action_that_updates_settings_records_new_values() {
     let mut has_new_values = std::collections::BTreeMap::<_, bool>::new();
-    // `make nightly` sets `LONG_TESTS`.
-    let seeds_min = if std::env::var_os("LONG_TESTS").is_some() { 6 } else { 2 };
+    let seeds_min = short_or_long(2, 6);
     for seed in 1..=60 {
         let mut state = State::new();
         let log = sim::world::World::new(seed).varied_log(4_000);
@@ -114,4 +113,9 @@ fn every_action_that_updates_settings_records_new_values() {
         }
     }
     assert!(!has_new_values.is_empty() && has_new_values.values().all(|found| *found), "{has_new_values:#?}");
+}
+
+/// Returns the size of a test that repeats random or timed steps: `long` if `LONG_TESTS` is set, as in `make nightly`.
+fn short_or_long<T>(short: T, long: T) -> T {
+    if std::env::var_os("LONG_TESTS").is_some() { long } else { short }
 }

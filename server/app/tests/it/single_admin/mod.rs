@@ -28,6 +28,7 @@ use types::action::ActionKind;
 use self::attacker::{Attacker, Outcome, Step, Violation};
 use self::calls::{ATTACKER, Call, REPAIRER, lines, section};
 use crate::support::json_client::PUBLIC_RPCS;
+use crate::support::short_or_long;
 
 /// Each trial builds a cluster.
 const SHRINK_TRIALS_MAX: usize = 16;
@@ -53,7 +54,7 @@ impl Random {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_admin_alone_cannot_break_the_invariant() {
     let seed = std::env::var("CHANCERY_TEST_SEED").map_or(1, |seed| seed.parse::<u64>().expect("the seed is a number"));
-    let is_long = std::env::var_os("LONG_TESTS").is_some();
+    let is_long = short_or_long(false, true);
     // Each part has its own generator, so that a value that one part sees does not change what the next one sends.
     let random = |part: usize| Random(seed ^ ((part as u64) << 32));
 
@@ -70,7 +71,7 @@ async fn one_admin_alone_cannot_break_the_invariant() {
     let successes: Vec<Call> = attacker.steps.iter().map(|step| step.call.clone()).collect();
     let changes = actions.iter().filter(|action| action.kind() != ActionKind::Read);
     let others: Vec<Call> = changes.flat_map(|action| requests(*action)).collect();
-    let (cluster_count, sequence_count) = if is_long { (20, 40) } else { (1, 5) };
+    let (cluster_count, sequence_count) = short_or_long((1, 5), (20, 40));
     for cluster in 1..=cluster_count {
         for sequence in 0..sequence_count {
             let mut random = random(1_000 * cluster + sequence);

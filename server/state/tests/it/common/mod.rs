@@ -98,7 +98,7 @@ impl Cluster {
 }
 
 /// Returns the size of a test that repeats steps: `long` if `LONG_TESTS` is set, as in `make nightly`.
-pub(crate) fn test_size<T>(short: T, long: T) -> T {
+pub(crate) fn short_or_long<T>(short: T, long: T) -> T {
     if std::env::var_os("LONG_TESTS").is_some() { long } else { short }
 }
 

@@ -9,7 +9,7 @@ use state::rows::{AcmeKeySettings, AcmeStatus};
 use state::{AcmeChange, AcmeCommand, AcmeFailure, CertificateProfileCommand, Proposal, Reply};
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, NamespaceName, NodeId, Principal, Time};
 
-use crate::common::{Cluster, INIT_TIME, ns, proposal};
+use crate::common::{Cluster, INIT_TIME, ns, proposal, short_or_long};
 use crate::pki::{corp, create_namespace, day, serial, signed, web};
 
 /// The reply, or the problem type that the client would get.
@@ -277,12 +277,15 @@ fn accounts_and_namespaces_leave_room_for_the_orders_of_others() {
     for tenant in 0..11 {
         let counts: Vec<usize> = (1..=6).map(|number| fill(&mut cluster, tenant, number)).collect();
         assert!(tenant > 0 || counts.last() == Some(&500), "{counts:?}");
-        // The check is slow on a full table, and two namespaces are enough for it.
+        // The check is slow on a full table, so a short run checks only two namespaces.
         if tenant == 1 {
             cluster.state.check().expect("consistent");
         }
     }
     assert_eq!(fill(&mut cluster, 11, 1), 2_000);
+    if short_or_long(false, true) {
+        cluster.state.check().expect("consistent");
+    }
 }
 
 #[test]

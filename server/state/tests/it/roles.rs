@@ -13,7 +13,7 @@ use types::{
     Role, Scope, SpkiHash, Time,
 };
 
-use crate::common::{Cluster, INIT_TIME, proposal, refusal_reason};
+use crate::common::{Cluster, INIT_TIME, proposal, refusal_reason, short_or_long};
 use crate::detection::{detail, record};
 
 const WORKLOAD: &str = "spiffe://example.org/ns/default/api";
@@ -250,9 +250,11 @@ fn invalid_group_changes_are_refused() {
 fn one_namespace_cannot_use_up_the_bindings() {
     let mut cluster = Cluster::initialized();
     assert_eq!(cluster.state.limits().namespace_bindings, NAMESPACE_BINDINGS_LIMIT_DEFAULT);
-    let limit = 50;
-    let limits = ClusterLimits { namespace_bindings: limit, ..ClusterLimits::default() };
-    cluster.execute(ClusterCommand::SetLimits(limits)).expect("lowered");
+    let limit = short_or_long(50, NAMESPACE_BINDINGS_LIMIT_DEFAULT);
+    if limit < NAMESPACE_BINDINGS_LIMIT_DEFAULT {
+        let limits = ClusterLimits { namespace_bindings: limit, ..ClusterLimits::default() };
+        cluster.execute(ClusterCommand::SetLimits(limits)).expect("lowered");
+    }
     let numbered = |number: u32| binding(&format!("{WORKLOAD}{number} key-user namespaces/default"));
     for number in 0..limit {
         cluster.execute(RoleCommand::Grant(numbered(number))).expect("granted");

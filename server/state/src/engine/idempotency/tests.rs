@@ -47,6 +47,11 @@ fn capacity() -> u32 {
     u32::try_from(REQUEST_IDS_MAX).expect("fits")
 }
 
+/// Returns the size of a test that is slow at full size: `long` if `LONG_TESTS` is set, as in `make nightly`.
+fn short_or_long<T>(short: T, long: T) -> T {
+    if std::env::var_os("LONG_TESTS").is_some() { long } else { short }
+}
+
 #[test]
 fn evicted_request_is_refused_not_executed_again() {
     let mut state = State::new();
@@ -62,6 +67,10 @@ fn evicted_request_is_refused_not_executed_again() {
     }
     assert!(matches!(lookup(&state, &proposal(&node, id(7, 2))), Lookup::Duplicate { index: 2, .. }));
     assert!(matches!(lookup(&state, &proposal(&node, id(7, capacity() + 2))), Lookup::New));
+    // The check is slow on a full table.
+    if short_or_long(false, true) {
+        state.check().expect("indexes match the idempotency table");
+    }
 }
 
 #[test]

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use cli_common::admin_socket::POLL_INTERVAL;
 use tokio::time::{Instant, sleep};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Fetches a status until `is_starting` is false or `timeout` has passed, and returns the last one.
 pub(crate) async fn poll_while_starting<T, E>(

@@ -23,6 +23,7 @@ mod full_backup;
 mod health_status;
 mod host_environment;
 mod identity_commands;
+mod interrupted_init;
 mod json_output;
 mod key_import;
 mod key_lifecycle;

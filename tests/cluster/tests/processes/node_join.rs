@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::process::{Output, Stdio};
 
 use proto::cluster::v1 as wire;
-use rustix::process::{Pid, Signal, kill_process};
 
 use crate::backup_restore::{parse_json, path_str};
 use crate::support::{Cluster, ClusterSpec, Node, Operator, command, wait_until, write_private_file};
@@ -66,28 +65,6 @@ pub(crate) fn stderr(output: &Output) -> String {
 
 fn init_args(node: &Node) -> [&str; 6] {
     ["init", "--data-dir", path_str(node.dir()), "--trust-domain", "example.org", "--dangerous-unencrypted-key"]
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn interrupted_init_saves_the_shares() {
-    let dir = tempfile::tempdir().expect("should create a temporary directory");
-    let mut node = Node::new(dir.path(), 1, ClusterSpec::with_nodes(1)).without_seal_flag();
-    node.start(&["--seal", "shamir"]);
-    let shares = dir.path().join("shares");
-    let init = command()
-        .args(init_args(&node))
-        .args(["--seal-shares-dir", path_str(&shares), "--seal-shares", "3", "--seal-threshold", "2"])
-        .env("CHANCERY_CREDENTIALS", dir.path().join("root"))
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("starts");
-    wait_until("the node to begin `Init`", async || node.dir().join("seal.json").exists()).await;
-    kill_process(Pid::from_child(&init), Signal::INT).expect("signals");
-    let output = stdout(&init.wait_with_output().expect("exits"));
-    assert!(output.contains("cluster key hash"), "{output}");
-    assert_eq!(std::fs::read_dir(&shares).expect("lists").count(), 3);
 }
 
 /// Starts a node with a token that must be refused, and returns the error.

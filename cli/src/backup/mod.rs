@@ -59,8 +59,8 @@ pub(crate) enum BackupCommand {
     /// Restore a lost cluster from its backups, by creating the data directory of its first node
     ///
     /// Applies the backup log to the newest backup, and starts a new generation of the same cluster with this node
-    /// only. The old cluster stops for good once it sees that in the destination. The data directory must be absent or
-    /// empty, and is left that way if the restore fails.
+    /// only. It first checks for 20 s that the old cluster has stopped; if that runs again later, it halts. The data
+    /// directory must be absent or empty, and is left that way if the restore fails.
     ///
     /// Without a complete log, later keys are lost and later revocations are undone. Every namespace is then
     /// quarantined: its keys cannot be used and no SVIDs are issued until `namespace release`.

@@ -10,7 +10,6 @@ use cli_common::output::progress::Progress;
 use cli_common::output::{counted, note, with_fields};
 use cli_common::{Context, Failure};
 use serde_json::json;
-use server::backup::BackupError;
 use server::config::Config;
 use server::restore::{RestoreOptions, RestoreOutcome, Step, restore};
 use transport::credentials::CredentialsDir;
@@ -34,9 +33,13 @@ pub(crate) struct RestoreArgs {
     /// this long ago (1h), and list the later keys and revocations
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text).map(|time| time.end(now())))]
     until: Option<Time>,
-    /// Restore even if the cluster has written to the configured destination in the last minute, and so may be running
+    /// Take over the configured destination without checking that the old cluster has stopped. It halts once the
+    /// restored node starts
     #[arg(long)]
     force: bool,
+    /// Go ahead although the result lacks changes that are in the configured destination, which the command has listed
+    #[arg(long)]
+    accept_loss: bool,
     /// Set cluster time to this machine's clock, even if that is behind the backup or far ahead of it
     #[arg(long)]
     trust_clock: bool,
@@ -90,6 +93,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
         source: args.backup,
         until: args.until,
         force: args.force,
+        accepts_loss: args.accept_loss,
         trusts_clock: args.trust_clock,
         identities,
         pinned,
@@ -105,11 +109,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
             }
             Ok(())
         });
-        restored.map(|restored| (options, restored)).map_err(|error| match error {
-            BackupError::StillRunning { .. } => backup_failure(error)
-                .hint("to test the backups, run `chancery backup drill`; to replace that cluster now, pass --force"),
-            error => backup_failure(error),
-        })
+        restored.map(|restored| (options, restored)).map_err(backup_failure)
     })
     .await?;
     save_shares(shares.seal_shares_dir.as_deref(), std::mem::take(&mut restored.shares));

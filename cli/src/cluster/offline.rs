@@ -42,6 +42,13 @@ pub(crate) struct RecoverArgs {
     /// node lacks. If the cluster key was replaced after this node last ran, also pass the new one as `--cluster-key`
     #[arg(long, value_name = "FILE")]
     backup_key: Option<PathBuf>,
+    /// Take over the backup destination without checking that the old cluster has stopped writing to it. That cluster
+    /// halts once this node starts
+    #[arg(long)]
+    force: bool,
+    /// Go ahead although the result lacks changes that were never confirmed, which the command has listed
+    #[arg(long)]
+    accept_loss: bool,
     /// Do not quarantine the namespaces. Use this only if this node was in contact with the other nodes until they were
     /// lost: otherwise it may not know that a key was disabled or an operator revoked
     #[arg(long)]
@@ -77,6 +84,7 @@ struct AddressView {
 
 #[derive(Serialize)]
 struct RecoveredView {
+    dry_run: bool,
     generation: u64,
     node: NodeName,
     #[serde(flatten)]
@@ -107,6 +115,9 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
         },
         cluster_key: context.cluster_key().filter(|_| context.is_explicit("cluster-key")),
         up_to_date: args.no_quarantine,
+        force: args.force,
+        accepts_loss: args.accept_loss,
+        dry_run: context.dry_run(),
         trusts_clock: args.trust_clock,
         compromised: args.compromised,
         latest_generation: Generation::try_from(args.latest_generation)
@@ -118,7 +129,8 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
     let review = ReviewView::new(quarantined, &review, &replay);
     // That flag is the operator's claim, which proves nothing.
     log.complete &= !args.no_quarantine;
-    context.print(&RecoveredView { generation: generation.get(), node: NodeName(node.0), log, review })
+    let dry_run = context.dry_run();
+    context.print(&RecoveredView { dry_run, generation: generation.get(), node: NodeName(node.0), log, review })
 }
 
 impl StoppedNodeArgs {
@@ -139,10 +151,14 @@ const ADDRESS_COLUMNS: Columns<AddressView> =
 
 impl Show for RecoveredView {
     fn text(&self) -> String {
-        let Self { generation, node, log, review } = self;
-        let mut lines = vec![format!("recovered the cluster as generation {generation}, with {node} as its only node")];
+        let Self { dry_run, generation, node, log, review } = self;
+        let verb = if *dry_run { "would recover" } else { "recovered" };
+        let mut lines = vec![format!("{verb} the cluster as generation {generation}, with {node} as its only node")];
         lines.extend(log.lines());
         lines.extend(log.complete.then(|| "no key or revocation is missing: nothing needs to be repeated".to_owned()));
+        if *dry_run {
+            return lines.join("\n");
+        }
         lines.push(
             "next: start and unseal this node as usual, then join new nodes with `chancery cluster token create --for \
              node`; never start the other old nodes again"
@@ -170,6 +186,7 @@ mod tests {
         let review = PendingReview { quarantine_reason: Some(reason), ..PendingReview::default() };
         let replay = ReplayReport { quarantine: Some(reason), ..ReplayReport::default() };
         let view = RecoveredView {
+            dry_run: false,
             generation: 2,
             node: NodeName(1_000),
             log: ReplayView::new(&replay),

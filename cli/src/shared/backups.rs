@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cli_common::output::counted;
+use cli_common::output::{counted, note};
 use cli_common::{Exit, Failure};
 use crypto::SecretBytes;
 use crypto::recipients::Identity;
@@ -10,6 +10,8 @@ use serde::Serialize;
 use server::backup::{BackupError, PendingReview, ReplayReport};
 use tokio::io::AsyncReadExt as _;
 use transport::private_file;
+
+use super::replay_view::ReplayView;
 
 /// The backup key's name in the home directory, where the user is unlikely to overlook it.
 pub(crate) const BACKUP_KEY_FILE: &str = "chancery-backup.key";
@@ -61,16 +63,33 @@ pub(crate) fn backup_failure(error: BackupError) -> Failure {
         BackupError::Clock { .. }
         | BackupError::NotEmpty { .. }
         | BackupError::NodeBehind
-        | BackupError::StillRunning { .. } => Exit::Conflict,
+        | BackupError::StillRunning(_)
+        | BackupError::WouldLose(_)
+        | BackupError::Forked(_) => Exit::Conflict,
         BackupError::Settings(_) => Exit::Usage,
         BackupError::Refused(refusal) => Exit::from_reason(refusal.reason),
         _ => Exit::Failed,
     };
+    if let BackupError::WouldLose(report) | BackupError::Forked(report) = &error {
+        note(&ReplayView::new(report).lines().join("\n"));
+    }
     let failure = Failure::new(exit, error.to_string());
     match &error {
         BackupError::OtherCluster { .. } => {
             failure.hint("pass the key that signed it with `--cluster-key`, or that cluster's `--credentials`")
         }
+        BackupError::StillRunning(_) => failure.hint(
+            "for a rehearsal or staging, use `chancery backup copy`; to replace that cluster, stop its nodes and try \
+             again, or pass --force if you cannot reach them",
+        ),
+        BackupError::WouldLose(_) => failure.hint(
+            "check that `[backup]` names the right destination; to go on without these changes, pass --accept-loss, \
+             and repeat the revocations afterward",
+        ),
+        BackupError::Forked(_) => failure.hint(
+            "to keep this node's history, set `[backup]` to its own destination or an empty one; to use the other \
+             history, keep this data directory, and run `chancery backup restore` into an empty one",
+        ),
         BackupError::Clock { .. } => failure.hint("correct the system clock, or pass --trust-clock if it is correct"),
         BackupError::Damaged(_) => failure.hint("use another backup; see `chancery backup list`"),
         BackupError::NoIdentity { .. } => failure.hint("use the backup key for a recipient listed above"),

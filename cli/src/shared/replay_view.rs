@@ -20,6 +20,9 @@ pub(crate) struct ReplayView {
     missing_changes: Vec<MissingView>,
     /// Includes the changes that the list has no room for.
     missing_change_count: u64,
+    /// The changes that a surviving node lacks, if the state comes from the destination instead.
+    missing_on_node: Vec<MissingView>,
+    missing_on_node_count: u64,
     /// Why a recovery went ahead without the destination, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     destination_error: Option<String>,
@@ -33,7 +36,7 @@ struct RejectedView {
 
 #[derive(Serialize)]
 struct MissingView {
-    /// `key` or `revocation`.
+    /// `key` or `change`.
     kind: &'static str,
     time: String,
     action: &'static str,
@@ -46,23 +49,18 @@ impl ReplayView {
             .rejected
             .iter()
             .map(|object| RejectedView { path: object.path.display().to_string(), reason: object.reason.clone() });
-        let missing =
-            report.missing.iter().map(|MissingChange { time, adds_key_material, action, resource }| MissingView {
-                kind: if *adds_key_material { "key" } else { "change" },
-                time: time.to_rfc3339(),
-                action: action.as_str(),
-                resource: resource.clone(),
-            });
         Self {
-            complete: report.quarantine.is_none(),
+            complete: report.quarantine.is_none() && report.missing_count == 0,
             backup: report.backup.as_ref().map(|path| path.display().to_string()),
             entries_replayed: report.entries,
             last_entry_time: report.as_of.to_rfc3339(),
             key_count: report.keys,
             secrets_exposed: report.is_exposed,
             rejected_objects: rejected.collect(),
-            missing_changes: missing.collect(),
+            missing_changes: report.missing.iter().map(MissingView::new).collect(),
             missing_change_count: report.missing_count,
+            missing_on_node: report.missing_on_node.iter().map(MissingView::new).collect(),
+            missing_on_node_count: report.missing_on_node_count,
             destination_error: report.destination_error.clone(),
         }
     }
@@ -76,21 +74,36 @@ impl ReplayView {
         let mut lines = vec![format!("last entry: {}, from {source}", self.last_entry_time)];
         if let Some(error) = &self.destination_error {
             lines.push(format!("the backup destination is unreachable, and was not needed: {error}"));
-            lines.push("new keys and revocations wait until it is back, or until you configure another".to_owned());
+            lines.push("new keys and revocations wait until you configure a new, empty destination".to_owned());
         }
         for RejectedView { path, reason } in &self.rejected_objects {
             lines.push(format!("rejected `{path}`: {reason}"));
         }
-        for MissingView { kind, time, action, resource } in &self.missing_changes {
-            lines.push(format!("missing {kind}: {time} {action} {resource}"));
-        }
-        let unlisted = self.missing_change_count.saturating_sub(self.missing_changes.len() as u64);
-        if unlisted > 0 {
-            lines.push(format!("and {unlisted} more"));
-        }
+        lines.extend(list("missing", &self.missing_changes, self.missing_change_count));
+        lines.extend(list("this node lacks the", &self.missing_on_node, self.missing_on_node_count));
         // Any writer of the destination can choose the names of its objects.
         lines.iter().map(|line| printable(line)).collect()
     }
+}
+
+impl MissingView {
+    fn new(MissingChange { time, adds_key_material, action, resource }: &MissingChange) -> Self {
+        Self {
+            kind: if *adds_key_material { "key" } else { "change" },
+            time: time.to_rfc3339(),
+            action: action.as_str(),
+            resource: resource.clone(),
+        }
+    }
+}
+
+/// Returns a line for each of `changes`, which are the first of `count`.
+fn list(label: &str, changes: &[MissingView], count: u64) -> Vec<String> {
+    let line = |MissingView { kind, time, action, resource }: &MissingView| {
+        format!("{label} {kind}: {time} {action} {resource}")
+    };
+    let unlisted = count.saturating_sub(changes.len() as u64);
+    changes.iter().map(line).chain((unlisted > 0).then(|| format!("and {unlisted} more"))).collect()
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use kernel::common::clock;
 use kernel::common::damage::Damage;
 use kernel::common::data_dir::{DataDir, DataDirError};
-use kernel::common::node_file::{IDENTITY_FILE, Membership, check_not_halted, check_not_removed};
+use kernel::common::node_file::{Halt, IDENTITY_FILE, Membership, check_not_removed};
 use kernel::node::connection_limits::Limiters;
 use kernel::node::serving::supplied;
 use kernel::node::{Node, NodeParts, Phase};
@@ -51,7 +51,7 @@ pub enum RunError {
     /// The node failed to join or unseal.
     #[error("{0}")]
     Refused(#[from] Refusal),
-    /// The node has halted earlier, so that no restart can succeed.
+    /// The node's state is out of date, so a restart alone cannot help.
     #[error("this node has halted: {0}")]
     Halted(String),
     /// The node stopped itself because a disk write or a background task failed.
@@ -103,7 +103,13 @@ async fn run_node(
         return Err(RunError::Setup(damage.to_string()));
     }
     check_not_removed(&data_dir)??;
-    check_not_halted(&data_dir)?.map_err(|refusal| RunError::Halted(refusal.message))?;
+    match Halt::read(&data_dir)? {
+        Some(Halt { reason, is_shown_by_log: false }) => return Err(RunError::Halted(reason)),
+        Some(Halt { reason, .. }) if config.backup.destination().is_none() => {
+            return Err(RunError::Halted(format!("{reason}. It cannot check this again without a backup destination")));
+        }
+        _ => {}
+    }
     seal::warn_if_type_differs(&data_dir, config.seal);
     let membership = Membership::read(&data_dir)?;
     let (signer, identity) = identity(&data_dir)?;
@@ -238,7 +244,7 @@ async fn close(node: &Node) -> Result<(), RunError> {
         unsealed.close().await;
     }
     if let Some(reason) = node.halt_reason() {
-        return Err(RunError::Failed(reason.to_owned()));
+        return Err(RunError::Halted(reason.to_owned()));
     }
     // Prefer the Raft failure. A storage failure also ends the tasks that depend on Raft, so the supervisor's error
     // would be only a symptom.

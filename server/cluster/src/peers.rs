@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::{Address, Client, Config as ClientConfig};
+use chancery_client::Address;
 use kernel::common::errors::log_internal;
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
@@ -13,7 +13,6 @@ use tonic::transport::Channel;
 use tonic::{Request, Response};
 use transport::tls;
 use transport::tls::{Connector, PinSet, PinnedServerVerifier};
-use transport::trust::TrustStatement;
 use types::{NodeId, Reason, Refusal, limits};
 
 use crate::status::hello_response;
@@ -56,19 +55,6 @@ async fn hello_within(node: &Node, unsealed: &UnsealedNode, id: NodeId, timeout:
     request.set_timeout(timeout);
     let response = tokio::time::timeout(timeout, client.hello(request)).await.ok()?;
     response.ok().map(Response::into_inner)
-}
-
-/// Fetches the trust document from any of the API addresses in `endpoints`, as a client does. Returns `None` unless it
-/// is for `cluster` and signed by that cluster's current key. A replaced key may be an attacker's.
-pub(crate) async fn fetch_trust_statement(
-    node: &Node,
-    cluster: &state::rows::Cluster,
-    endpoints: Vec<Address>,
-    timeout: Duration,
-) -> Option<TrustStatement> {
-    let config = ClientConfig::new(endpoints, node.identity.clone(), ca::spki_hash(&cluster.spki));
-    let document = Client::connect(ClientConfig { timeout, ..config }).await.ok()?.trust_document();
-    (document.statement().cluster_id == cluster.id).then(|| document.statement().clone())
 }
 
 /// Tells a node to stop serving and to commit the final head of its audit log. Returns the size of that log.

@@ -4,8 +4,9 @@
 //! key. The statement never names a cluster key, so an old key cannot introduce its successor.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use chancery_client::Address;
+use chancery_client::{Address, Client, Config as ClientConfig};
 use crypto::sign::P256Signer;
 use kernel::common::data_dir::DataDir;
 use kernel::keystore::key_sets::ClusterKeys;
@@ -17,6 +18,7 @@ use prost::Message as _;
 use proto::cluster::v1::TrustDocument;
 use state::State;
 use state::rows::PreviousClusterKey;
+use transport::tls;
 use transport::trust::{self, TrustStatement, TrustedNode};
 use types::{Reason, Refusal, SpkiHash};
 
@@ -78,6 +80,19 @@ pub(crate) fn remove_stored(data_dir: &DataDir) {
     if let Err(error) = data_dir.remove(TRUST_FILE) {
         tracing::warn!(%error, "failed to remove the trust document written by the restore");
     }
+}
+
+/// Fetches the trust document from any of the API addresses in `endpoints`, as a client does. Returns `None` unless it
+/// is for `cluster` and signed by that cluster's current key. A replaced key may be an attacker's.
+pub(crate) async fn fetch_trust_statement(
+    identity: &tls::Identity,
+    cluster: &state::rows::Cluster,
+    endpoints: Vec<Address>,
+    timeout: Duration,
+) -> Option<TrustStatement> {
+    let config = ClientConfig::new(endpoints, identity.clone(), ca::spki_hash(&cluster.spki));
+    let document = Client::connect(ClientConfig { timeout, ..config }).await.ok()?.trust_document();
+    (document.statement().cluster_id == cluster.id).then(|| document.statement().clone())
 }
 
 /// Returns the key set of the replaced key that must sign for a client, or `None` for the current key.

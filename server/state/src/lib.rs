@@ -88,6 +88,7 @@ pub use model::{
     UsageCommand, VERSION_NEWEST, VERSION_OLDEST,
 };
 pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
+pub use model::{Ancestry, GenerationMarker, LogPosition, WriterId};
 pub use model::{ApprovalStep, PlannedCommand, RequesterKind};
 pub use model::{BudgetLease, LostRange};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
@@ -128,7 +129,7 @@ pub mod rows {
     };
     pub use crate::model::{CheckStatus, ComplianceException};
     pub use crate::model::{CompromiseRecovery, CompromiseStep, PreviousClusterKey};
-    pub use crate::model::{Cut, Protection, SegmentHead};
+    pub use crate::model::{Cut, LogHistory, Protection, SegmentHead};
     pub use crate::model::{ExternalAuthorities, ExternalSync, Hold, Subject, SubjectState};
     pub use crate::model::{LoginJwts, LoginMethod, LoginRole, LoginRoleSettings, Renewal};
 }

@@ -82,12 +82,12 @@ class SiteCluster(Cluster):
             self.restore("--force")
         self.published = self.nodes[:]
 
-    def promote(self, node):
+    def promote(self, node, *flags):
         """Makes a surviving learner the only node of the cluster."""
         node.process.stop()
         settings = ["--data-dir", node.data, "--config", self.directory / f"{node}.toml"]
         with self.network.inside(node.site):
-            self.cli("cluster", "recover", *settings, "--backup-key", self.backup_key)
+            self.cli("cluster", "recover", *settings, "--backup-key", self.backup_key, *flags)
         node.start()
         node.wait_until_ready()
 

@@ -247,7 +247,7 @@ class Chart(Installation):
         release.shell(wipe)
         install = blocks("Install")[-1].strip() + " --credentials new"
         self.assertRaisesRegex(CommandFailed, "this release had a cluster", release.shell, install)
-        output = wait_for("a minute without writes", lambda: release.shell(restore, CLUSTER_KEY=self.cluster_key))
+        output = wait_for("the restore", lambda: release.shell(restore, CLUSTER_KEY=self.cluster_key))
         self.assertNotIn("quarantine", output)
         restart, init = join.splitlines()
         release.shell(restart)

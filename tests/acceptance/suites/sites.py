@@ -13,6 +13,8 @@ from harness.process import CommandFailed, step, wait_for
 from harness.sites import ROUND_TRIP, SITES, STORAGE, SiteCluster
 from harness.traffic import ENCRYPTIONS, NEW_MATERIAL, REVOCATIONS, Traffic
 
+from .sites_histories import CarelessOperator, Mistakes  # noqa: F401
+
 SEED = int(os.environ.get("SITES_SEED") or random.randrange(1 << 32))
 # The most rounds of each layout. Each has its different kinds of round first.
 MAX_ROUNDS = int(os.environ.get("SITES_ROUNDS") or 100)
@@ -207,12 +209,15 @@ class TwoSites(SiteCase):
         # If the first site still has the destination, this adds keys that the learner lacks.
         self.traffic.wait_for(ENCRYPTIONS if STORAGE in unreachable else NEW_MATERIAL, time.monotonic())
         superseded = cluster.abandon(FIRST)
-        cluster.promote(*cluster.nodes)
+        if STORAGE not in unreachable:
+            with self.assertRaisesRegex(CommandFailed, "still running"):
+                cluster.promote(*cluster.nodes)
+        cluster.promote(*cluster.nodes, "--force")
         # A change that is sent to the first site can wait for seconds, so most calls go to the promoted node.
         cluster.published = superseded + 9 * cluster.nodes
         self.traffic.wait_for(NEW_MATERIAL + REVOCATIONS, time.monotonic())
 
-        step("the old nodes halt, and do not start again")
+        step("the old nodes halt, and halt again if they are restarted")
         cluster.network.reconnect(FIRST)
         for node in superseded:
             self.assert_exits_with_error(node)

@@ -17,7 +17,7 @@ use crate::{BenchConfig, BoxError, unseal};
 
 const NODES: usize = 3;
 /// An idle cluster writes a segment at this interval.
-const SEGMENT_SECONDS: u64 = 30;
+const SEGMENT_SECONDS: u64 = 10;
 /// Sequential calls per run. All runs together stay within the leader's burst of 1,000 segments.
 const CALLS: usize = 20;
 

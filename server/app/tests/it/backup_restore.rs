@@ -169,6 +169,7 @@ pub(crate) fn restore_options(
         identities,
         until: None,
         force: false,
+        accepts_loss: false,
         trusts_clock: false,
         pinned: vec![cluster_key],
         compromised: false,

@@ -26,14 +26,14 @@ use crate::support::keys::{create_key, create_key_with, decrypt_request, disable
 use crate::support::{Cluster, ClusterOptions, LONG_ELECTION_TIMEOUT, now, reason, wait_until};
 
 const PARENT: &str = "namespaces/default";
-const ORDERS: &str = "namespaces/default/keys/orders";
-const RETIRED: &str = "namespaces/default/keys/retired";
+pub(crate) const ORDERS: &str = "namespaces/default/keys/orders";
+pub(crate) const RETIRED: &str = "namespaces/default/keys/retired";
 const SIGNING: &str = "namespaces/default/keys/signing";
 const ISSUER: &str = "certificateIssuers/corp";
 const PENDING: Option<Reason> = Some(Reason::ProtectionPending);
 
 /// Forms a one-node cluster with the keys `orders` and `retired`, which its first backup lacks.
-async fn start(backup: BackupSettings) -> (Cluster, Client) {
+pub(crate) async fn start(backup: BackupSettings) -> (Cluster, Client) {
     let options = ClusterOptions { backup, election_timeout: Some(LONG_ELECTION_TIMEOUT), ..ClusterOptions::default() };
     let cluster = Cluster::form_with_options(options).await;
     let client = cluster.client().await;
@@ -44,11 +44,11 @@ async fn start(backup: BackupSettings) -> (Cluster, Client) {
     (cluster, client)
 }
 
-async fn ciphertext(client: &Client, key: &str) -> Vec<u8> {
+pub(crate) async fn ciphertext(client: &Client, key: &str) -> Vec<u8> {
     encrypt(client, key).await.expect("encrypts").ciphertext
 }
 
-async fn decrypt(client: &Client, ciphertext: &[u8]) -> Result<(), Option<Reason>> {
+pub(crate) async fn decrypt(client: &Client, ciphertext: &[u8]) -> Result<(), Option<Reason>> {
     reason(client.crypto().decrypt(decrypt_request(ciphertext)).await)
 }
 
@@ -74,23 +74,34 @@ fn drill(cluster: &Cluster, destination: &Destination, source: PathBuf) -> Drill
     server::backup::drill(&DrillOptions { source: Some(source), config: None, identities, pinned }).expect("drills")
 }
 
+/// Returns the options to recover from node `index`, without watching the log first.
+pub(crate) fn recover_options(cluster: &Cluster, index: usize, identities: Vec<Identity>) -> RecoverOptions {
+    RecoverOptions {
+        config: cluster.config(index),
+        shares: Vec::new(),
+        identities,
+        cluster_key: None,
+        up_to_date: false,
+        force: true,
+        accepts_loss: false,
+        dry_run: false,
+        trusts_clock: false,
+        compromised: false,
+        latest_generation: Generation::NONE,
+    }
+}
+
+pub(crate) async fn recover_with(options: RecoverOptions) -> Result<RecoverOutcome, BackupError> {
+    tokio::task::spawn_blocking(|| server::quorum_recovery::recover(options)).await.expect("should finish")
+}
+
 async fn recover(
     cluster: &mut Cluster,
     index: usize,
     identities: Vec<Identity>,
 ) -> Result<RecoverOutcome, BackupError> {
     cluster.release(index).await;
-    let options = RecoverOptions {
-        config: cluster.config(index),
-        shares: Vec::new(),
-        identities,
-        cluster_key: None,
-        up_to_date: false,
-        trusts_clock: false,
-        compromised: false,
-        latest_generation: Generation::NONE,
-    };
-    tokio::task::spawn_blocking(|| server::quorum_recovery::recover(options)).await.expect("should finish")
+    recover_with(recover_options(cluster, index, identities)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -117,12 +128,11 @@ async fn restore_gives_the_exact_state_and_supersedes_the_old_node() {
 
     let files = read_files(&destination.dir());
     let (slot, config) = Cluster::reserve_slot(destination.settings());
-    let options = |force| RestoreOptions {
-        force,
+    let options = |accepts_loss| RestoreOptions {
+        force: true,
+        accepts_loss,
         ..restore_options(config.clone(), None, destination.identities(), old.key_hash())
     };
-    // This holds for only a minute after the last segment, so it comes before the slow checks.
-    assert!(matches!(restore(options(false)).await, Err(BackupError::StillRunning { .. })));
 
     let DrillReport { replay, versions, subjects, issuer_keys, .. } = drill(&old, &destination, destination.dir());
     assert_eq!((replay.quarantine, replay.keys, versions, subjects, issuer_keys), (None, 3, 4, 1, 1), "{replay:?}");
@@ -131,6 +141,7 @@ async fn restore_gives_the_exact_state_and_supersedes_the_old_node() {
     assert!(read_files(&destination.dir()) == files, "a drill or a restore elsewhere changed the destination");
 
     let junk = write_junk(&destination);
+    assert!(matches!(restore(options(false)).await, Err(BackupError::WouldLose(_))));
     let error = restore(options(true)).await.expect_err("a marker after the junk would not stop the old cluster");
     assert!(error.to_string().contains("999.chylog"), "{error}");
     std::fs::remove_file(junk).expect("removes");
@@ -141,10 +152,6 @@ async fn restore_gives_the_exact_state_and_supersedes_the_old_node() {
     fail_after_claim(options(true)).await;
     let restored = restore(options(false)).await.expect("restores");
     assert_eq!((restored.quarantined, restored.replay.missing_count), (0, 0), "{:?}", restored.replay);
-
-    // The marker alone stops the old node.
-    let error = old.start_and_wait_for_failure(0).await;
-    assert!(error.contains("generation 3 has superseded this node"), "{error}");
 
     let new = old.start_restored(slot);
     let client = new.client().await;
@@ -164,6 +171,8 @@ async fn restore_gives_the_exact_state_and_supersedes_the_old_node() {
         assert_contains(&admin.must(rpc, &request).await, &expected, rpc);
     }
     ciphertext(&client, &create_key(&client, "restored").await).await;
+    let error = old.start_and_wait_for_failure(0).await;
+    assert!(error.contains("generation 3 has superseded this node"), "{error}");
     new.stop_all().await;
 }
 
@@ -381,7 +390,7 @@ async fn new_key_material_waits_while_the_destination_fails() {
     cluster.stop_all().await;
 }
 
-fn copy_dir(from: &Path, to: &Path) {
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("runs `cp`").success());
 }
 
@@ -430,8 +439,12 @@ async fn reverted_node_halts_until_it_is_recovered() {
     std::fs::remove_file(junk).expect("removes");
     // Without the evidence, the node would otherwise serve its old state.
     destination.disconnect();
-    assert!(cluster.start_and_wait_for_failure(0).await.contains("chancery cluster recover"));
+    cluster.start(0).await;
+    let is_failing = async || cluster.metrics(0).await.contains("chancery_backup_destination_failing 1");
+    wait_until("the destination to fail", is_failing).await;
+    assert!(cluster.metrics(0).await.contains("chancery_node_lease 0"));
     destination.reconnect();
+    assert!(cluster.wait_for_failure(0).await.contains("chancery cluster recover"));
 
     let without_key = recover(&mut cluster, 0, Vec::new()).await;
     assert!(matches!(without_key, Err(BackupError::NodeBehind)), "{without_key:?}");

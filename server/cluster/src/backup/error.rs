@@ -4,7 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crypto::recipients::{AgeDecryptError, abbreviate};
-use types::{Generation, Millis, Refusal, SpkiHash, Time};
+use types::{Refusal, SpkiHash, Time};
+
+use super::ReplayReport;
 
 /// An error reading, verifying or restoring a backup.
 #[derive(Debug, thiserror::Error)]
@@ -59,18 +61,18 @@ pub enum BackupError {
     /// A recovery needs the backup key, and none was given.
     #[error("the backup destination has changes that this node lacks: pass `--backup-key FILE` to restore them")]
     NodeBehind,
-    /// The cluster that a new generation would supersede may still be running.
+    /// The cluster that a new generation would supersede is running. The text says how that is known.
+    #[error("the cluster is still running, and this would take its place: {0}. Nothing was changed")]
+    StillRunning(String),
+    /// The new generation would lack the changes in the report, or the log is damaged. Nothing was changed.
+    #[error("the result would lack changes that were made, or the backup log is damaged. Nothing was changed")]
+    WouldLose(Box<ReplayReport>),
+    /// The node and the destination hold different histories, and the report lists what each lacks. Nothing was changed.
     #[error(
-        "generation {generation} of the cluster wrote to the backup destination {} s ago, so it may still be running, \
-         and this would stop it for good: stop its nodes, and try again after a minute",
-        idle.0 / 1_000
+        "the backup destination holds another history of the cluster, which may lack keys or revocations that this \
+         node has acknowledged. Nothing was changed"
     )]
-    StillRunning {
-        /// The generation that wrote the newest segment.
-        generation: Generation,
-        /// The time since then.
-        idle: Millis,
-    },
+    Forked(Box<ReplayReport>),
     /// This machine's clock is implausible.
     #[error("this machine's clock reads {}, which is {reason}: cluster time would continue from this value", now.to_rfc3339())]
     Clock {

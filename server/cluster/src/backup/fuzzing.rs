@@ -82,6 +82,8 @@ pub fn write_segment(body: &[u8], key: &P256Signer) -> Vec<u8> {
         previous_sha256: [5; 32],
         time_ms: Time(6),
         entries: (!body.is_empty()).then_some(range),
+        ancestry: state::Ancestry::default(),
+        follows: None,
     };
     segment::sign(&header, body, key).expect("encodes")
 }

@@ -5,19 +5,25 @@
 //! directory; `destination` chooses between that and S3.
 //!
 //! The backup log (docs/spec/continuous-backup.md) has the entries since a backup. `segment` is its format, `log_store`
-//! holds its objects, and `log_end` compares the newest with a node's state.
+//! holds its objects, and `log_end` compares the newest with a node's state. `log_ownership` decides what the node
+//! then does, and `last_run` tells whether it may be a clone.
 //!
-//! For a restore, `source` chooses the backup, `replay` applies the log, `clock_check` checks the clock, and
+//! For a restore, `source` chooses the backup, `replay` applies the log, `comparison` lists what a surviving node and
+//! the destination each lack, `clock_check` checks the clock, `liveness` checks that the old cluster has stopped, and
 //! `generation` starts the next cluster generation. Nothing here needs a running node: `prepared_backup` takes a
 //! backup, and `lifecycle::restore` restores one.
 
 pub(crate) mod clock_check;
+pub(crate) mod comparison;
 pub(crate) mod destination;
 mod drill;
 mod error;
 pub mod fuzzing;
 pub(crate) mod generation;
+pub(crate) mod last_run;
+pub(crate) mod liveness;
 pub(crate) mod log_end;
+pub(crate) mod log_ownership;
 pub(crate) mod log_store;
 pub mod manifest;
 pub(crate) mod probe;
@@ -57,6 +63,9 @@ const MANIFEST_BYTES_MAX: u32 = 1 << 16;
 const SIGNATURE_BYTES_MAX: usize = 80;
 /// Length of the trailer: two hashes, the body length, the signature with its length, and the end marker.
 const TRAILER_BYTES: usize = 32 + 32 + 8 + 1 + SIGNATURE_BYTES_MAX + 8;
+
+/// Maximum length of each list in a [`ReplayReport`].
+const REPORT_ITEMS_MAX: usize = 1_000;
 
 /// A root key and the epoch by which wrapped namespace keys refer to it.
 pub(crate) struct RootKey {

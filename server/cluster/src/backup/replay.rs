@@ -4,31 +4,25 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crypto::recipients::Identity;
 use kernel::common::clock;
 use kernel::keystore::keyring::Keyring;
 use kernel::keystore::root_key::Root;
 use state::rows::QuarantineReason;
-use state::{AuditLeaf, Entry, State};
-use types::{Action, ClusterId, Generation, Millis, Reason, Refusal, SpkiHash, Time};
+use state::{AuditLeaf, Entry, GenerationMarker, LogPosition, State, WriterId};
+use types::{Action, ClusterId, Generation, Reason, Refusal, SpkiHash, Time};
 
-use super::BackupError;
+use super::comparison::Changes;
 use super::log_store::LogStore;
 use super::segment::{self, EntryRange, Header, Segment, SegmentError};
 use super::verify::cluster_signer;
+use super::{BackupError, REPORT_ITEMS_MAX, liveness};
 
 /// Number of objects that are held in memory at once.
 const BATCH_OBJECTS: usize = 32;
-/// Maximum length of each list in a [`ReplayReport`].
-const REPORT_ITEMS_MAX: usize = 1_000;
 /// How often a running cluster may take the next name first, before a restore gives up.
 const MARKER_ATTEMPTS_MAX: usize = 100;
-/// A cluster that has written a segment within this time may still be running.
-const IDLE_MIN: Millis = Millis::from_secs(60);
-/// An idle cluster writes a segment every 30 s.
-const SEGMENT_WAIT: Duration = Duration::from_secs(35);
 
 /// What was applied from the backup log, and what the resulting state lacks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,10 +39,14 @@ pub struct ReplayReport {
     pub quarantine: Option<QuarantineReason>,
     /// The first objects that are missing or cannot be trusted. A rejected backup does not make the state incomplete.
     pub rejected: Vec<RejectedObject>,
-    /// The first of the changes in the log that the state lacks, oldest first.
+    /// The first of the changes that the state lacks, oldest first. They are in the log, or on the surviving node.
     pub missing: Vec<MissingChange>,
     /// Number of such changes, including those that `missing` has no room for.
     pub missing_count: u64,
+    /// The first of the changes that the surviving node lacked, if the state comes from the destination instead.
+    pub missing_on_node: Vec<MissingChange>,
+    /// Number of such changes.
+    pub missing_on_node_count: u64,
     /// Whether a node was compromised later, so that the new generation starts with a compromise recovery.
     pub is_exposed: bool,
     /// Whether the cluster had several sites. A surviving node may then have entries that the destination lacks.
@@ -89,6 +87,25 @@ pub(crate) struct ReplayOptions<'a> {
     pub(crate) pinned: &'a [SpkiHash],
     /// Entries that were proposed later are not applied.
     pub(crate) until: Option<Time>,
+}
+
+/// What the operator allows a restore or a recovery to do to the backup log.
+#[derive(Clone, Copy)]
+pub(crate) struct TakeoverOptions {
+    /// Whether to take the log from a cluster that is still writing it.
+    pub(crate) force: bool,
+    /// Whether to take a log that has changes which the state lacks.
+    pub(crate) accepts_loss: bool,
+    /// The new generation is later than this one.
+    pub(crate) latest_generation: Generation,
+}
+
+/// The generation that a restore or a recovery may start.
+#[derive(Clone, Copy)]
+pub(crate) struct Takeover {
+    pub(crate) generation: Generation,
+    /// `None` if there was no log to take over.
+    pub(crate) marker: Option<GenerationMarker>,
 }
 
 /// A state that follows the backup log.
@@ -195,42 +212,76 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Fails if a generation from `first` on has just written to the log, and so may still be running.
-    pub(crate) fn check_idle(&self, log: &LogStore, first: Generation) -> Result<(), BackupError> {
-        let Some((sequence, bytes)) = log.read_newest(self.sequence)? else { return Ok(()) };
-        let Ok(Segment { header, .. }) = Segment::parse(&bytes, self.cluster, sequence) else { return Ok(()) };
-        if header.entries.is_none() || header.generation < first {
-            return Ok(());
-        }
-        let now = clock::wall();
-        let idle = now.since(header.time_ms);
-        // A segment from the future has no known age, so wait for as long as a running cluster needs to write the next.
-        if header.time_ms.since(now) > IDLE_MIN {
-            tracing::warn!("the backup log is ahead of this machine's clock: checking that the cluster has stopped");
-            std::thread::sleep(SEGMENT_WAIT);
-            if log.list(sequence.saturating_add(1))?.is_empty() {
-                return Ok(());
+    /// Like [`Self::follow`], but also for a destination other than the state's own, whose log can have parted from
+    /// the state's history before the objects that were already read.
+    ///
+    /// # Errors
+    /// Fails like [`Self::follow`].
+    pub(crate) fn follow_destination(&mut self, log: &LogStore) -> Result<(), BackupError> {
+        let start = self.sequence;
+        let last = match log.read(&[start])?.pop() {
+            None => log.read_newest(start)?,
+            found => found,
+        };
+        let mut next = last.filter(|(sequence, _)| *sequence <= start && self.stopped.is_none());
+        while let Some((sequence, bytes)) = next {
+            let Ok(segment) = Segment::parse(&bytes, self.cluster, sequence) else { break };
+            let is_own = |position: LogPosition| self.state.descends_from(position);
+            if segment.header.position().is_some_and(is_own) || segment.header.last_segment().is_none_or(is_own) {
+                break;
             }
+            if self.report.backup.is_none() {
+                return Err(BackupError::NodeBehind);
+            }
+            if self.stopped.is_none() {
+                self.reject(log.locate(sequence), "it belongs to another history of the cluster".to_owned());
+            }
+            // What cannot be decrypted cannot be listed, and the rejection covers it.
+            if let Ok(contents) = segment.decrypt(self.options.identities) {
+                contents.entries.iter().for_each(|entry| self.record_missing(entry));
+            }
+            next = log.read(sequence.checked_sub(1).as_slice())?.pop();
         }
-        if idle < IDLE_MIN { Err(BackupError::StillRunning { generation: header.generation, idle }) } else { Ok(()) }
+        self.follow(log)?;
+        self.report.missing.sort_by_key(|change| change.time);
+        Ok(())
     }
 
-    /// Returns the next generation, which is later than `latest_known`. If `log` has objects, first follows it to its
-    /// end and creates the generation's marker there, so that the previous generation can add nothing.
-    pub(crate) fn claim_generation(
-        &mut self,
-        log: Option<&LogStore>,
-        latest_known: Generation,
-    ) -> Result<Generation, BackupError> {
+    /// Whether the log ends on a history that parted from this state's. The state then comes from a backup whose writer
+    /// lost the race for the next segment.
+    pub(crate) fn is_off_the_log(&self, log: &LogStore) -> Result<bool, BackupError> {
+        if self.stopped != Some(QuarantineReason::LogIncomplete) {
+            return Ok(false);
+        }
+        let Some(last) = self.last_segment(log)? else { return Ok(false) };
+        let Some((sequence, bytes)) = log.read(&[last.sequence])?.pop() else { return Ok(false) };
+        let segment = Segment::parse(&bytes, self.cluster, sequence);
+        Ok(segment.is_ok_and(|segment| segment.signer == self.own_key() && self.has_parted_from(&segment.header)))
+    }
+
+    /// Returns the generation that would start now, without taking over any log.
+    pub(crate) fn next_generation(&self, latest_known: Generation) -> Result<Takeover, BackupError> {
+        Ok(Takeover { generation: self.state.next_generation(self.latest_generation.max(latest_known))?, marker: None })
+    }
+
+    /// Creates the next generation's marker at the end of `log`, so that the previous generation can add nothing. An
+    /// empty log needs none. Call [`Self::follow_destination`] first.
+    ///
+    /// # Errors
+    /// Unless `options` allow it, fails if the state lacks changes or the log is still growing. Also fails like
+    /// [`Self::follow`], because the old cluster's last segments are applied.
+    pub(crate) fn take_over(&mut self, log: &LogStore, options: TakeoverOptions) -> Result<Takeover, BackupError> {
+        let Some((newest, _)) = log.read_newest(self.sequence)? else {
+            return self.next_generation(options.latest_generation);
+        };
+        self.check_loss(options)?;
+        if !options.force {
+            liveness::check_log_is_idle(log, newest)?;
+        }
         for _ in 0..MARKER_ATTEMPTS_MAX {
-            if let Some(log) = log {
-                self.follow(log)?;
-            }
-            let generation = self.state.next_generation(self.latest_generation.max(latest_known))?;
-            let has_objects = self.has_log || (self.stopped.is_some() && self.sequence > 0);
-            let Some(log) = log.filter(|_| has_objects) else {
-                return Ok(generation);
-            };
+            self.follow(log)?;
+            self.check_loss(options)?;
+            let generation = self.next_generation(options.latest_generation)?.generation;
             // The marker stops the old cluster by taking the number of its next segment. After a gap, it would not.
             if let Some(stray) = self.stray {
                 let text = format!(
@@ -240,23 +291,10 @@ impl<'a> Replay<'a> {
                 );
                 return Err(BackupError::Refused(Refusal::new(Reason::PreconditionFailed, text)));
             }
-            let signer = cluster_signer(&self.state, &self.keyring()?)?;
-            let header = Header {
-                cluster_id: self.cluster.0,
-                generation,
-                sequence: self.sequence.saturating_add(1),
-                cluster_spki: signer.spki_der(),
-                previous_sha256: self.previous_sha256,
-                time_ms: clock::wall(),
-                entries: None,
-            };
-            let marker = segment::sign(&header, &[], &signer).map_err(BackupError::io(&log.locate(header.sequence)))?;
-            if !log.create(header.sequence, marker)? {
-                continue;
-            }
+            let Some(marker) = self.create_marker(log, generation)? else { continue };
             // The name can be free because the old cluster has meanwhile written that segment and pruned it.
-            if log.list(header.sequence)?.last() == Some(&header.sequence) {
-                return Ok(generation);
+            if log.list(marker.sequence)?.last() == Some(&marker.sequence) {
+                return Ok(Takeover { generation, marker: Some(marker) });
             }
             break;
         }
@@ -268,6 +306,20 @@ impl<'a> Replay<'a> {
     /// Reports that the destination could be neither read nor marked.
     pub(crate) fn record_unreachable(&mut self, error: &BackupError) {
         self.report.destination_error = Some(error.to_string());
+    }
+
+    /// Reports the changes that only the surviving node has, and those that only this state has.
+    pub(crate) fn report_differences(&mut self, only_on_node: Changes, only_here: Changes) {
+        self.report.missing_count += only_on_node.count();
+        self.report.missing.extend(only_on_node.first);
+        self.report.missing_on_node_count = only_here.count();
+        self.report.missing_on_node = only_here.first;
+    }
+
+    /// Reports that the state may lack changes which cannot be listed, because `source` cannot be read.
+    pub(crate) fn report_unknown_changes(&mut self, source: RejectedObject) {
+        self.report.missing_count += 1;
+        self.report.rejected.push(source);
     }
 
     /// Returns a keyring with the state's active root key.
@@ -297,6 +349,43 @@ impl<'a> Replay<'a> {
         }
     }
 
+    /// Fails if the state lacks changes, unless the operator accepts that.
+    fn check_loss(&self, options: TakeoverOptions) -> Result<(), BackupError> {
+        if !options.accepts_loss && (self.stopped.is_some() || self.report.missing_count > 0) {
+            return Err(BackupError::WouldLose(Box::new(self.report())));
+        }
+        Ok(())
+    }
+
+    /// Returns the position of the last object of `log` that is not a marker, unless the log ends with a damaged one.
+    fn last_segment(&self, log: &LogStore) -> Result<Option<LogPosition>, BackupError> {
+        let Some((sequence, bytes)) = log.read_newest(self.sequence)? else { return Ok(None) };
+        Ok(Segment::parse(&bytes, self.cluster, sequence).ok().and_then(|segment| segment.header.last_segment()))
+    }
+
+    /// Creates the marker of `generation` after the last object that was read. Returns `None` if its name is taken.
+    fn create_marker(&self, log: &LogStore, generation: Generation) -> Result<Option<GenerationMarker>, BackupError> {
+        let writer = WriterId(u64::from_be_bytes(crypto::entropy::array()));
+        let sequence = self.sequence.saturating_add(1);
+        let position = LogPosition { writer, sequence, index: self.state.index() };
+        let signer = cluster_signer(&self.state, &self.keyring()?)?;
+        let header = Header {
+            cluster_id: self.cluster.0,
+            generation,
+            sequence,
+            cluster_spki: signer.spki_der(),
+            previous_sha256: self.previous_sha256,
+            time_ms: clock::wall(),
+            entries: None,
+            ancestry: self.state.log_history().ancestry.branched_at(position),
+            follows: self.last_segment(log)?,
+        };
+        let bytes = segment::sign(&header, &[], &signer).map_err(BackupError::io(&log.locate(sequence)))?;
+        let sha256 = crypto::hash::sha256(&bytes);
+        let marker = GenerationMarker { writer, sequence, sha256, abandons_changes: self.stopped.is_some() };
+        Ok(log.create(sequence, bytes)?.then_some(marker))
+    }
+
     fn read_object(&mut self, sequence: u64, bytes: &[u8]) -> Result<(), ObjectError> {
         let segment = Segment::parse(bytes, self.cluster, sequence)?;
         let own_key = self.own_key();
@@ -315,9 +404,6 @@ impl<'a> Replay<'a> {
             self.stray = None;
         }
         let pending = self.state.protection().cut.and_then(|cut| segment.stored_for(cut.id));
-        if header.generation < self.state.generation() && self.stopped.is_some() {
-            return Ok(());
-        }
         if pending.is_some() {
             // The state already has all of its entries.
             self.has_log = true;
@@ -390,10 +476,18 @@ impl<'a> Replay<'a> {
             self.stopped = Some(QuarantineReason::LogIncomplete);
         }
         self.end_index = range.end_index;
-        let first = if is_same_generation { self.state.index() + 1 } else { 0 };
+        // On another history, the same indexes have other entries.
+        let first =
+            if is_same_generation && !self.has_parted_from(&segment.header) { self.state.index() + 1 } else { 0 };
         let entries = segment.decrypt(self.options.identities)?.entries;
         entries.iter().filter(|entry| entry.index >= first).for_each(|entry| self.record_missing(entry));
         Ok(())
+    }
+
+    /// Whether the object is known to be on a history that does not continue the state's.
+    fn has_parted_from(&self, Header { ancestry, .. }: &Header) -> bool {
+        let last = self.state.log_history().ancestry.last();
+        last.is_some_and(|last| ancestry.reaches_back_to(last.index) && !ancestry.contains(last))
     }
 
     fn record_missing(&mut self, Entry { index, proposal }: &Entry) {

@@ -10,7 +10,7 @@ use crypto::sign::P256Signer;
 use kernel::keystore::root_key::Root;
 use kernel::node::log_tail::{EncodedEntry, TAIL_BYTES_MAX};
 use serde::{Deserialize, Serialize};
-use state::{Entry, StoredSegment};
+use state::{Ancestry, Entry, LogPosition, StoredSegment, WriterId};
 use types::{ClusterId, Generation, SpkiHash, Time};
 use zeroize::Zeroizing;
 
@@ -39,6 +39,12 @@ pub(crate) struct Header {
     pub(crate) time_ms: Time,
     /// `None` in a generation marker.
     pub(crate) entries: Option<EntryRange>,
+    /// The writer's history, which ends at this object. Empty in the segments of version 0.2.0.
+    #[serde(default)]
+    pub(crate) ancestry: Ancestry,
+    /// In a generation marker, the last segment before it, if that could be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) follows: Option<LogPosition>,
 }
 
 /// Describes the entries of a segment.
@@ -88,6 +94,19 @@ pub(crate) enum SegmentError {
     NoIdentity,
     #[error("its entries cannot be read: if a newer build wrote it, use that build")]
     Body,
+}
+
+impl Header {
+    /// Returns the position of this object. A marker of version 0.2.0 has none.
+    pub(crate) fn position(&self) -> Option<LogPosition> {
+        let Some(range) = self.entries else { return self.ancestry.last() };
+        Some(LogPosition { writer: WriterId::of_cut(range.cut_id), sequence: self.sequence, index: range.end_index })
+    }
+
+    /// Returns the position of the last segment up to this object, which is not a marker.
+    pub(crate) fn last_segment(&self) -> Option<LogPosition> {
+        if self.entries.is_some() { self.position() } else { self.follows }
+    }
 }
 
 impl<'a> Segment<'a> {

@@ -59,6 +59,7 @@ impl Source {
             None => self.candidates(options, &mut rejected)?,
         };
         let mut first_error = None;
+        let mut off_the_log = None;
         for name in names {
             let path = self.destination.path().join(&name);
             let download = self.destination.download(&name)?;
@@ -77,11 +78,21 @@ impl Source {
             }
             let first_leaf = state.audit_log(audit::LogName::Cluster).pruned.size();
             let roots = roots.into_iter().map(|root| Arc::new(Root::from_locked(root.epoch, root.key))).collect();
-            let report = ReplayReport { backup: Some(path), rejected, ..ReplayReport::default() };
+            let report =
+                ReplayReport { backup: Some(path.clone()), rejected: rejected.clone(), ..ReplayReport::default() };
             let mut replay = Replay::new(state, roots, report, options)?;
-            replay.follow(&LogStore::open(&self.destination, replay.cluster()))?;
+            let log = LogStore::open(&self.destination, replay.cluster());
+            replay.follow(&log)?;
             state::SupportedVersions::CURRENT.check_data(replay.state.version())?;
-            return Ok((LoadedBackup { verified, first_leaf, _download: download }, replay));
+            let backup = LoadedBackup { verified, first_leaf, _download: download };
+            if options.until.is_some() || !replay.is_off_the_log(&log)? {
+                return Ok((backup, replay));
+            }
+            rejected.push(RejectedObject { path, reason: "the log continues another history".to_owned() });
+            off_the_log.get_or_insert((backup, replay));
+        }
+        if let Some(newest) = off_the_log {
+            return Ok(newest);
         }
         let when = if options.until.is_some() { " from before `--until`" } else { "" };
         let none = || {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crypto::recipients::Identity;
 use kernel::node::log_tail::EncodedEntry;
-use state::{Entry, Proposal, ProtectionCommand, State};
+use state::{Entry, Proposal, ProtectionCommand, State, WriterId};
 use types::{Principal, Revision};
 
 use super::BackupError;
@@ -40,7 +40,7 @@ pub fn append_segments(
     for sequence in newest + 1..=newest + count {
         let last = Segment::parse(&bytes, cluster, sequence - 1).map_err(|_| incomplete())?;
         let range = last.header.entries.ok_or_else(incomplete)?;
-        let cut_id = crypto::entropy::array();
+        let cut_id = WriterId::of_cut(range.cut_id).cut_id(sequence);
         let advance =
             ProtectionCommand::Advance { stored: last.stored_for(range.cut_id), protected: Revision(range.end_index) };
         let [advance, cut] = [advance, ProtectionCommand::Cut { sequence, id: cut_id }]
@@ -52,7 +52,8 @@ pub fn append_segments(
             state.apply(&Entry { index, proposal }).reply?;
         }
         let range = EntryRange { start_index: range.end_index, end_index: state.index(), cut_id, ..range };
-        let header = Header { sequence, previous_sha256: last.sha256, entries: Some(range), ..last.header };
+        let ancestry = state.log_history().ancestry;
+        let header = Header { sequence, previous_sha256: last.sha256, entries: Some(range), ancestry, ..last.header };
         let signed =
             segment::encrypt(&recipients, &root, &entries).and_then(|body| segment::sign(&header, &body, &signer));
         bytes = signed.map_err(BackupError::io(dir))?;

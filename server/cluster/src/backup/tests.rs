@@ -25,7 +25,7 @@ use super::destination::Destination;
 use super::log_store::LogStore;
 use super::manifest::BackupOrigin;
 use super::probe::Probe;
-use super::replay::{Replay, ReplayOptions, ReplayReport};
+use super::replay::{Replay, ReplayOptions, ReplayReport, TakeoverOptions};
 use super::segment::{self, EntryRange, Header, Segment, SegmentError};
 use super::write::{BackupContent, write};
 use super::{BackupError, END_MAGIC, MAGIC, Manifest, RootKey, inspect, probe, store, verify};
@@ -37,17 +37,17 @@ const START: Time = Time(1_800_000_000_000);
 const ROOT: [u8; 32] = [0xa5; 32];
 
 /// An in-memory single-node cluster.
-struct TestCluster {
-    state: State,
+pub(super) struct TestCluster {
+    pub(super) state: State,
     keyring: Keyring,
-    signer: P256Signer,
+    pub(super) signer: P256Signer,
     leaves: Vec<Vec<u8>>,
     identity: Identity,
 }
 
 impl TestCluster {
     /// Creates two namespaces: one with a key that has two versions, and an empty one.
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let signer = P256Signer::generate();
         let keyring = Keyring::new(CLUSTER, [Root::from_locked(EPOCH, LockedSecret::new(&ROOT).expect("locks"))]);
         let mut cluster =
@@ -519,6 +519,8 @@ fn segment_header(signer: &P256Signer) -> Header {
         previous_sha256: [6; 32],
         time_ms: START,
         entries: Some(EntryRange { start_index: 10, end_index: 13, cut_id: [7; 16], keys_sha256: [8; 32] }),
+        ancestry: state::Ancestry::default(),
+        follows: None,
     }
 }
 
@@ -588,6 +590,7 @@ fn restore_options(cluster: &TestCluster, dir: &Path) -> RestoreOptions {
         source: Some(backup),
         until: None,
         force: false,
+        accepts_loss: false,
         trusts_clock: true,
         identities,
         pinned,
@@ -725,8 +728,30 @@ fn damaged_last_segment_also_quarantines_a_repeated_restore() {
             let options = ReplayOptions { identities: &[], pinned: &[], until: None };
             let mut replay =
                 Replay::new(cluster.state.clone(), cluster.keyring.roots(), report, options).expect("starts");
-            replay.claim_generation(Some(&log), Generation::NONE).expect("writes a marker");
+            replay.follow_destination(&log).expect("reads the log");
+            let takeover = TakeoverOptions { force: true, accepts_loss: true, latest_generation: Generation::NONE };
+            assert!(replay.take_over(&log, takeover).expect("writes a marker").marker.is_some());
             assert_eq!(replay.report().quarantine, expected, "{segment}, attempt {attempt}");
         }
     }
+}
+
+#[test]
+fn takeover_stops_if_the_log_gains_an_object_that_it_cannot_apply() {
+    let mut cluster = TestCluster::new();
+    cluster.apply(Principal::Node(NodeId(1)), ProtectionCommand::Cut { sequence: 7, id: [7; 16] }.into());
+    let dir = crate::tests::temporary();
+    let log = LogStore::open(&Destination::at(dir.path()).expect("opens"), CLUSTER);
+    let pending = segment::sign(&segment_header(&cluster.signer), &[], &cluster.signer).expect("signs");
+    assert!(log.create(7, pending).expect("writes"));
+    let options = ReplayOptions { identities: &[], pinned: &[], until: None };
+    let mut replay =
+        Replay::new(cluster.state.clone(), cluster.keyring.roots(), ReplayReport::default(), options).expect("starts");
+    replay.follow_destination(&log).expect("reads the log");
+    assert_eq!(replay.report().quarantine, None);
+
+    assert!(log.create(8, "damaged".into()).expect("writes"));
+    let takeover = TakeoverOptions { force: true, accepts_loss: false, latest_generation: Generation::NONE };
+    assert!(matches!(replay.take_over(&log, takeover), Err(BackupError::WouldLose(_))));
+    assert_eq!(log.list(0).expect("lists"), [7, 8]);
 }

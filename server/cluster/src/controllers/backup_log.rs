@@ -6,12 +6,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use kernel::common::clock::ClockReading;
+use kernel::common::node_file::{HALTED_FILE, has_halted};
 use kernel::controllers::leader_tick::TICK_INTERVAL;
 use kernel::node::Node;
-use kernel::node::protection::superseded_message;
 use kernel::node::unsealed::{UnsealedNode, no_leader};
 use state::rows::{Cut, Protection};
-use state::{ProtectionCommand, State, StoredSegment};
+use state::{ProtectionCommand, State, StoredSegment, WriterId};
 use tokio::time::{sleep, timeout};
 use types::Refusal;
 
@@ -19,7 +19,10 @@ use super::backup_schedule::back_up;
 use super::protected_index::{DestinationVerified, protectable};
 use crate::backup::BackupError;
 use crate::backup::destination::Destination;
+use crate::backup::last_run::LastRun;
+use crate::backup::liveness::HEARTBEAT_INTERVAL;
 use crate::backup::log_end::{Contradiction, LogEnd};
+use crate::backup::log_ownership::{LogOwnership, Verdict};
 use crate::backup::log_store::LogStore;
 use crate::backup::segment::{self, EntryRange, Header};
 use crate::backup::verify::cluster_signer;
@@ -37,8 +40,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const BACKUP_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long entries wait for a segment if some have audit records.
 const AUDITED_DELAY: Duration = Duration::from_secs(2);
-/// How long they wait otherwise.
-const IDLE_DELAY: Duration = Duration::from_secs(30);
 /// A segment is due once its entries have this size.
 const SEGMENT_BYTES_TARGET: usize = 1 << 20;
 /// The shortest average time between segments.
@@ -52,10 +53,14 @@ pub(super) struct BackupLog {
     unsealed: Arc<UnsealedNode>,
     /// Opened on first use.
     store: Arc<OnceLock<LogStore>>,
+    /// The ID under which this node cuts segments, until it is sealed.
+    writer: WriterId,
+    ownership: LogOwnership,
+    last_run: LastRun,
     /// The result of the last check. Any failure discards it.
     check: Option<Check>,
     /// When this node last wrote a segment, and the size of the cluster audit log at that time.
-    last_segment: (Instant, u64),
+    last_segment: Option<(Instant, u64)>,
     /// When the segments so far would have been written at the average rate.
     paced_until: Instant,
     /// The cut for which this node last wrote a full backup, and the index of that backup.
@@ -81,9 +86,19 @@ enum StepError {
 
 impl BackupLog {
     pub(super) fn new(node: Arc<Node>, unsealed: Arc<UnsealedNode>) -> Self {
-        let now = Instant::now();
-        let store = Arc::default();
-        Self { node, unsealed, store, check: None, last_segment: (now, 0), paced_until: now, last_backup: None }
+        let last_run = LastRun::current(&node.data_dir, node.config.backup.destination().unwrap_or_default());
+        Self {
+            store: Arc::default(),
+            writer: WriterId(u64::from_be_bytes(crypto::entropy::array())),
+            ownership: LogOwnership::new(last_run.has_moved(&node.data_dir)),
+            last_run,
+            check: None,
+            last_segment: None,
+            paced_until: Instant::now(),
+            last_backup: None,
+            node,
+            unsealed,
+        }
     }
 
     /// Runs until the node is sealed or stopped. Returns at once if it has no destination.
@@ -100,8 +115,7 @@ impl BackupLog {
                     sleep(TICK_INTERVAL).await;
                     continue;
                 };
-                self.set_failure(Some(reason));
-                self.unsealed.protection.allow_serving();
+                self.report_failure(reason);
                 sleep(RETRY_DELAY).await;
             }
         };
@@ -140,8 +154,8 @@ impl BackupLog {
     }
 
     /// Compares the state with the newest object, and halts the node if they contradict each other.
-    async fn find_end(&self, is_leader: bool) -> Result<LogEnd, StepError> {
-        let unsealed = &self.unsealed;
+    async fn find_end(&mut self, is_leader: bool) -> Result<LogEnd, StepError> {
+        let unsealed = Arc::clone(&self.unsealed);
         let fresh_state = async || timeout(QUORUM_TIMEOUT, unsealed.fresh_state()).await.ok().and_then(Result::ok);
         // A new leader may not have applied all that its predecessor committed.
         let before = if is_leader { fresh_state().await } else { None };
@@ -170,32 +184,51 @@ impl BackupLog {
                 }
             },
         };
+        if end.is_ok() && is_leader && !is_fresh {
+            return Err(StepError::Interrupted);
+        }
+        if end == Ok(LogEnd::HeadMissing) && objects.is_empty() {
+            self.check_is_not_empty().await?;
+        }
         let newest = objects.last().zip(self.store.get());
-        let path = newest.map(|((sequence, _), log)| log.locate(*sequence).display().to_string()).unwrap_or_default();
-        let reason = match end {
-            Ok(_) if is_leader && !is_fresh => return Err(StepError::Interrupted),
-            Ok(end) => {
-                if end == LogEnd::HeadMissing && objects.is_empty() {
-                    self.check_is_not_empty().await?;
+        let path = newest.map(|((sequence, _), log)| log.locate(*sequence).display().to_string());
+        let was_established = self.ownership.is_established();
+        match self.ownership.judge(end, path.as_deref(), Instant::now()) {
+            Verdict::Continue(end) => {
+                if !was_established {
+                    self.establish();
                 }
-                unsealed.local::<DestinationVerified>().0.store(true, Ordering::Relaxed);
-                unsealed.protection.allow_serving();
-                return Ok(end);
+                Ok(end)
             }
-            Err(Contradiction::Invalid(reason)) => {
-                return Err(StepError::Destination(format!(
-                    "`{path}` cannot be trusted, because {reason}: move it away"
-                )));
+            Verdict::Watch => {
+                self.set_failure(None);
+                self.serve_current_state();
+                sleep(RETRY_DELAY).await;
+                Err(StepError::Interrupted)
             }
-            Err(Contradiction::Superseded(generation)) => superseded_message(generation),
-            Err(Contradiction::RolledBack) => format!(
-                "the cluster's disks were rolled back, for example to VM snapshots: `{path}` has changes that it \
-                 lacks. Stop all nodes, run `chancery cluster recover --config FILE --backup-key FILE` on one, and \
-                 join the others as new nodes"
-            ),
-        };
-        self.node.halt(&reason);
-        Err(StepError::Interrupted)
+            Verdict::Refrain(reason) => Err(StepError::Destination(reason)),
+            Verdict::Halt(halt) => {
+                self.node.halt(halt);
+                Err(StepError::Interrupted)
+            }
+        }
+    }
+
+    /// Lets the node serve and protect entries, now that the log is known to be its own.
+    fn establish(&self) {
+        if let Err(error) = self.last_run.record(&self.node.data_dir) {
+            tracing::warn!(%error, "cannot record where this node runs");
+        }
+        self.unsealed.local::<DestinationVerified>().0.store(true, Ordering::Relaxed);
+        self.serve_current_state();
+    }
+
+    /// Lets the node serve, because the log has nothing that it lacks. That ends an earlier halt.
+    fn serve_current_state(&self) {
+        if let Err(error) = self.node.data_dir.remove(HALTED_FILE) {
+            tracing::warn!(%error, "cannot record that this node is no longer halted");
+        }
+        self.unsealed.protection.allow_serving();
     }
 
     /// Fails if the destination has no backup of the cluster. An unmounted share looks like that, and a new log in its
@@ -212,9 +245,10 @@ impl BackupLog {
     }
 
     fn is_segment_due(&self, state: &State) -> bool {
-        let (written, audit_size) = self.last_segment;
+        // The first segment of a process tells any clone of its disk that it is running.
+        let Some((written, audit_size)) = self.last_segment else { return true };
         let protection = state.protection();
-        let delay = if state.cluster_audit_head().size > audit_size { AUDITED_DELAY } else { IDLE_DELAY };
+        let delay = if state.cluster_audit_head().size > audit_size { AUDITED_DELAY } else { HEARTBEAT_INTERVAL };
         is_awaited(&protection)
             || protection.cut.is_some()
             || written.elapsed() >= delay
@@ -235,19 +269,18 @@ impl BackupLog {
         if end == LogEnd::HeadMissing {
             tracing::warn!("the backup destination is new or damaged: starting again with a full backup");
         }
-        let first_free = if let LogEnd::Occupied(last) = end { last.saturating_add(1) } else { 1 };
+        let first_free = if let LogEnd::Occupied(last) = end { last.sequence.saturating_add(1) } else { 1 };
         let sequence = before.protection().next_sequence().unwrap_or(0).max(first_free);
         if before.protection().cut.is_none_or(|cut| cut.sequence < sequence) {
-            unsealed
-                .propose_as_leader(ProtectionCommand::Cut { sequence, id: crypto::entropy::array() }.into())
-                .await?;
-            self.last_segment = (Instant::now(), before.cluster_audit_head().size);
+            let id = self.writer.cut_id(u64::from_be_bytes(crypto::entropy::array()));
+            unsealed.propose_as_leader(ProtectionCommand::Cut { sequence, id }.into()).await?;
+            self.last_segment = Some((Instant::now(), before.cluster_audit_head().size));
         }
         let state = unsealed.state();
         let cut = state.protection().cut.filter(|cut| cut.sequence == sequence).ok_or_else(no_leader)?;
         let stored = match end {
             LogEnd::AtCut(stored) if stored.cut_id == cut.id => stored,
-            _ => self.store_segment(&state, cut, end != LogEnd::AtHead).await?,
+            _ => self.store_segment(&state, cut, end).await?,
         };
         let protected = protectable(&unsealed, &unsealed.state(), cut.index, true);
         unsealed.propose_as_leader(ProtectionCommand::Advance { stored: Some(stored), protected }.into()).await?;
@@ -255,7 +288,7 @@ impl BackupLog {
     }
 
     /// Writes the segment that ends at `cut`, after a full backup if no earlier one can be continued.
-    async fn store_segment(&mut self, state: &State, cut: Cut, restarts: bool) -> Result<StoredSegment, StepError> {
+    async fn store_segment(&mut self, state: &State, cut: Cut, end: LogEnd) -> Result<StoredSegment, StepError> {
         let keyring = &self.unsealed.keyring;
         let recipients = &self.node.config.backup.recipients;
         let signer = cluster_signer(state, keyring)?;
@@ -266,7 +299,7 @@ impl BackupLog {
         let start_index = tail_start.max(head_index).min(cut.index);
         entries.retain(|entry| entry.index > start_index);
         let root = keyring.roots().into_iter().find(|root| root.epoch == cut.root_epoch);
-        let needs_backup = restarts
+        let needs_backup = end != LogEnd::AtHead
             || root.is_none()
             || head.is_none_or(|head| head.segment.keys_sha256 != keys_sha256)
             || start_index > head_index.max(self.last_backup.map_or(0, |(_, index)| index));
@@ -281,14 +314,20 @@ impl BackupLog {
             }
         }
         let root = root.map_or_else(|| keyring.root(state.root_epoch()), Ok)?;
+        let previous_sha256 = match end {
+            LogEnd::Occupied(skipped) => skipped.sha256,
+            _ => head.map_or([0; 32], |head| head.segment.sha256),
+        };
         let header = Header {
             cluster_id: self.unsealed.cluster.0,
             generation: state.generation(),
             sequence: cut.sequence,
             cluster_spki: signer.spki_der(),
-            previous_sha256: head.map_or([0; 32], |head| head.segment.sha256),
+            previous_sha256,
             time_ms: self.unsealed.now(),
             entries: Some(EntryRange { start_index, end_index: cut.index, cut_id: cut.id, keys_sha256 }),
+            ancestry: state.log_history().ancestry,
+            follows: None,
         };
         // Sign here, so that a thread that hangs on the destination holds no key.
         let recipients = recipients.clone();
@@ -347,13 +386,20 @@ impl BackupLog {
         let result = match timeout(REQUEST_TIMEOUT, &mut task).await {
             Ok(result) => result,
             Err(_) => {
-                self.set_failure(Some(format!("it did not respond within {REQUEST_TIMEOUT:?}")));
-                self.unsealed.protection.allow_serving();
+                self.report_failure(format!("it did not respond within {REQUEST_TIMEOUT:?}"));
                 task.await
             }
         };
         let result = result.map_err(|error| StepError::Destination(error.to_string()))?;
         result.map_err(|error| StepError::Destination(error.to_string()))
+    }
+
+    /// Reports a failure, during which the node serves its existing keys, unless it has halted before.
+    fn report_failure(&self, reason: String) {
+        self.set_failure(Some(reason));
+        if !has_halted(self.node.data_dir.path()) {
+            self.unsealed.protection.allow_serving();
+        }
     }
 
     fn set_failure(&self, reason: Option<String>) {

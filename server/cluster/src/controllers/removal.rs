@@ -11,7 +11,7 @@ use raft::Members;
 use tokio::sync::watch;
 
 use crate::lifecycle::decommission;
-use crate::peers::fetch_trust_statement;
+use crate::trust_document::fetch_trust_statement;
 
 /// How long a node goes without a lease before it checks whether it was removed, and the interval between such checks.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -70,7 +70,7 @@ async fn is_removed_per_peers(node: &Node, unsealed: &UnsealedNode) -> bool {
     let others = state.nodes().filter(|(id, _)| *id != unsealed.node);
     let endpoints: Vec<Address> =
         others.filter_map(|(_, other)| Address::parse(&other.info.api_address).ok()).collect();
-    let Some(statement) = fetch_trust_statement(node, row, endpoints, REMOVAL_CHECK_TIMEOUT).await else {
+    let Some(statement) = fetch_trust_statement(&node.identity, row, endpoints, REMOVAL_CHECK_TIMEOUT).await else {
         return false;
     };
     // A later generation does not list this node either, but `supersession` handles that.

@@ -2,6 +2,7 @@
 //! (docs/spec/continuous-backup.md §5).
 //!
 //! A restored or promoted node has a new key, so it looks like a dead peer on the peer port. Its API still responds.
+//! This is evidence only if the backup log cannot show a takeover. Otherwise, it is a copy at a member's address.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +10,13 @@ use std::time::Duration;
 use chancery_client::Address;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use kernel::common::node_file::Halt;
 use kernel::node::Node;
-use kernel::node::protection::superseded_message;
 use kernel::node::unsealed::UnsealedNode;
 use types::{Generation, NodeId};
 
-use crate::peers::{fetch_trust_statement, hello};
+use crate::peers::hello;
+use crate::trust_document::fetch_trust_statement;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,18 +40,33 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
 }
 
 async fn check(node: &Node, unsealed: &UnsealedNode, timeout: Duration) {
-    let mut queries: FuturesUnordered<_> =
-        unsealed.state().nodes().map(|(id, _)| later_generation(node, unsealed, id, timeout)).collect();
+    let mut queries: FuturesUnordered<_> = {
+        let state = unsealed.state();
+        let has_log = state.has_destination() && unsealed.protection.destination_status().failure.is_none();
+        let needs_no_log = |id: &NodeId| !has_log || state.holds_protected_entries(*id);
+        let peers = state.nodes().map(|(id, _)| id).filter(needs_no_log);
+        peers.map(|id| later_generation(node, unsealed, id, timeout)).collect()
+    };
     while let Some(result) = queries.next().await {
-        if let Some(generation) = result {
-            node.halt(&superseded_message(generation));
+        if let Some((generation, address)) = result {
+            let reason = format!(
+                "generation {generation} has superseded this node, and is running at {address}. This node's data is \
+                 unchanged. If that was intended, move the data directory aside, and join the host as a new node. If \
+                 not, stop that server, delete `halted.json` from this data directory, and start this node again"
+            );
+            node.halt(Halt { reason, is_shown_by_log: false });
             return;
         }
     }
 }
 
-/// Returns the generation that is served at the API address of node `id`, if it is later than ours.
-async fn later_generation(node: &Node, unsealed: &UnsealedNode, id: NodeId, timeout: Duration) -> Option<Generation> {
+/// Returns the generation that is served at the API address of node `id`, and that address, if it is later than ours.
+async fn later_generation(
+    node: &Node,
+    unsealed: &UnsealedNode,
+    id: NodeId,
+    timeout: Duration,
+) -> Option<(Generation, Address)> {
     if hello(node, unsealed, id).await.is_some() {
         return None;
     }
@@ -57,6 +74,7 @@ async fn later_generation(node: &Node, unsealed: &UnsealedNode, id: NodeId, time
         let state = unsealed.state();
         (state.cluster()?.clone(), Address::parse(&state.node(id)?.info.api_address).ok()?)
     };
-    let statement = fetch_trust_statement(node, &cluster, vec![address], timeout).await?;
-    Generation::try_from(statement.generation).ok().filter(|generation| *generation > cluster.generation)
+    let statement = fetch_trust_statement(&node.identity, &cluster, vec![address.clone()], timeout).await?;
+    let generation = Generation::try_from(statement.generation).ok()?;
+    (generation > cluster.generation).then_some((generation, address))
 }

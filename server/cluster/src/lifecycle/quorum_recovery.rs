@@ -2,7 +2,8 @@
 //!
 //! This is a restore whose source is the node's own snapshot and log instead of a backup. It starts a new generation,
 //! in which the lost nodes are removed and no key version or node ID is reused. The node keeps its seals. If the
-//! backup destination is ahead of the node, the state is restored from there instead.
+//! backup destination is ahead of the node and has all that the node acknowledged, the state is restored from there
+//! instead.
 
 use std::io;
 use std::ops::Range;
@@ -18,7 +19,7 @@ use futures::future::join_all;
 use kernel::common::clock;
 use kernel::common::data_dir::{DataDir, DataDirError};
 use kernel::common::node_file::{
-    IDENTITY_FILE, Membership, belongs_to_a_cluster, check_not_halted, check_not_removed, read_members,
+    IDENTITY_FILE, Membership, belongs_to_a_cluster, check_not_removed, has_halted, read_members,
 };
 use kernel::keystore::keyring::Keyring;
 use kernel::keystore::root_key::Root;
@@ -34,9 +35,10 @@ use types::{Generation, NodeId, Reason, Refusal, SpkiHash};
 use super::restore::{AuditLogWriter, failed};
 use super::{restore, staging};
 use crate::backup::generation::{NewGeneration, start_generation};
-use crate::backup::replay::{Replay, ReplayOptions};
+use crate::backup::log_store::LogStore;
+use crate::backup::replay::{Replay, ReplayOptions, Takeover, TakeoverOptions};
 use crate::backup::source::{LoadedBackup, Source};
-use crate::backup::{BackupError, QuarantineReason, ReplayReport, clock_check};
+use crate::backup::{BackupError, QuarantineReason, RejectedObject, ReplayReport, clock_check, comparison, liveness};
 use crate::lifecycle::operator_recovery;
 use crate::lifecycle::operator_recovery::SealSecret;
 use crate::peers::dial;
@@ -64,6 +66,12 @@ pub struct RecoverOptions {
     pub cluster_key: Option<SpkiHash>,
     /// The operator confirms that the node missed no revocation, so no namespace is quarantined.
     pub up_to_date: bool,
+    /// Takes over the backup log even if another cluster is writing it. That one halts once this node starts.
+    pub force: bool,
+    /// Goes ahead even if the result lacks changes that were not acknowledged, or the backup log is damaged.
+    pub accepts_loss: bool,
+    /// Only reports what the recovery would do.
+    pub dry_run: bool,
     /// The operator confirms that the clock is right, although it is far from the cluster time.
     pub trusts_clock: bool,
     /// Whether the lost nodes may be compromised. If so, their CA keys are marked as compromised (tainted).
@@ -93,7 +101,7 @@ pub struct RecoverOutcome {
 /// Fails if the node is running, it cannot be unsealed, its seal type is not approved, a quorum is still running, or
 /// its files are damaged. The node is then unchanged, unless the new files were already committed in the staging
 /// directory. In that case, the node's next start completes the recovery. Also fails if the destination is ahead and
-/// cannot be restored. A late failure can leave the old generation superseded.
+/// cannot be restored, holds another history, or is still being written.
 pub fn recover(options: RecoverOptions) -> Result<RecoverOutcome, BackupError> {
     let path = &options.config.data_dir;
     if !belongs_to_a_cluster(path) {
@@ -117,7 +125,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     check_not_removed(data_dir).map_err(failed)?.map_err(BackupError::Refused)?;
     let membership = Membership::read(data_dir).map_err(failed)?;
     let membership = membership.ok_or_else(|| failed("node.json is missing from the data directory"))?;
-    let is_halted = check_not_halted(data_dir).map_err(failed)?.is_err();
+    let is_halted = has_halted(data_dir.path());
     check_quorum_is_lost(data_dir, &membership, is_halted)?;
 
     let shares = std::mem::take(&mut options.shares);
@@ -138,9 +146,15 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
                     with its `[backup]` settings";
         return Err(BackupError::Settings(text.to_owned()));
     }
+    // This node is stopped, so a response at its address comes from the original of which it is a clone.
+    if !options.force && !options.dry_run {
+        liveness::check_none_responds(&state, [&node.info.api_address])?;
+    }
     if !options.trusts_clock {
         clock_check::check_clock(clock::wall(), state.time())?;
     }
+    // The destination's state can be of an earlier generation than the node's.
+    options.latest_generation = options.latest_generation.max(state.generation());
     let pinned: Vec<SpkiHash> =
         [ca::spki_hash(&state.require_cluster()?.spki)].into_iter().chain(options.cluster_key).collect();
     let replay_options = ReplayOptions { identities: &options.identities, pinned: &pinned, until: None };
@@ -148,7 +162,8 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     own.leaves = leaves;
     // A node halts because it is known to be behind.
     let is_sufficient = !is_halted && state.holds_protected_entries(membership.node());
-    let CaughtUp { replay, backup, generation } = catch_up(own, is_sufficient, replay_options, &options)?;
+    let survivor = Survivor { data_dir, node: membership.node(), is_sufficient };
+    let CaughtUp { replay, backup, takeover } = catch_up(own, &survivor, replay_options, &options)?;
     let mut report = replay.report();
     let needs_no_log = is_sufficient && backup.is_none() && report.quarantine == Some(QuarantineReason::NoLog);
     if options.up_to_date || (needs_no_log && !report.is_exposed) {
@@ -156,7 +171,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     }
     let signer = P256Signer::generate();
     let params = state::NewGeneration {
-        generation,
+        generation: takeover.generation,
         backup_hash: backup.as_ref().map(|backup| backup.verified.inspected.body_sha256),
         info: NodeInfo { spki: ca::spki_hash(&signer.spki_der()), ..node.info.clone() },
         compromised: options.compromised || report.is_exposed,
@@ -164,8 +179,19 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
         replayed_count: report.entries,
         audit_copies: stored_node_heads(data_dir, membership.node(), &options.config)?,
         trusted_clock: options.trusts_clock.then(clock::wall),
+        marker: takeover.marker,
     };
     let generation = start_generation(replay.state, params, clock::wall())?;
+    let outcome = RecoverOutcome {
+        node: generation.node,
+        generation: generation.state.generation(),
+        quarantined: generation.state.quarantines().count() as u64,
+        review: generation.state.pending_review(),
+        replay: report,
+    };
+    if options.dry_run {
+        return Ok(outcome);
+    }
 
     let staged = restore::create_staging_dir(&data_dir.join(staging::INCOMPLETE))?;
     staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(failed)?;
@@ -175,14 +201,15 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     Membership::new(membership.cluster(), generation.node, membership.trust_domain).write(&staged).map_err(failed)?;
     restore::sync_tree(staged.path())?;
     staging::commit(data_dir).map_err(failed)?;
-    let quarantined = generation.state.quarantines().count() as u64;
-    Ok(RecoverOutcome {
-        node: generation.node,
-        generation: generation.state.generation(),
-        quarantined,
-        review: generation.state.pending_review(),
-        replay: report,
-    })
+    Ok(outcome)
+}
+
+/// The node that the cluster is recovered on.
+struct Survivor<'a> {
+    data_dir: &'a DataDir,
+    node: NodeId,
+    /// Whether it has every protected entry, so that an unreachable destination is not an error.
+    is_sufficient: bool,
 }
 
 /// The state that the new generation starts from.
@@ -190,41 +217,59 @@ struct CaughtUp<'a> {
     replay: Replay<'a>,
     /// The backup that the state comes from, or `None` if it is the node's own.
     backup: Option<LoadedBackup>,
-    generation: Generation,
+    takeover: Takeover,
 }
 
-/// Keeps the node's `own` state, or restores from the backup destination if that is ahead, and writes the generation
-/// marker. If `is_sufficient`, the node has every protected entry, so an unreachable destination is not an error.
+/// Keeps the node's `own` state, or restores from the backup destination if that is ahead, and takes over the log.
 fn catch_up<'a>(
     mut own: Replay<'a>,
-    is_sufficient: bool,
+    survivor: &Survivor<'_>,
     replay_options: ReplayOptions<'a>,
     options: &RecoverOptions,
 ) -> Result<CaughtUp<'a>, BackupError> {
-    let config = &options.config;
-    let latest = options.latest_generation;
-    let log = restore::configured_log(config, own.cluster())?;
-    let log = match (own.claim_generation(log.as_ref(), latest), log) {
-        (Err(BackupError::NodeBehind), Some(log)) if !options.identities.is_empty() => log,
-        (Err(error @ BackupError::Io { .. }), _) if is_sufficient => {
-            own.record_unreachable(&error);
-            return Ok(CaughtUp { generation: own.claim_generation(None, latest)?, replay: own, backup: None });
+    let Some(log) = restore::configured_log(&options.config, own.cluster())? else {
+        return Ok(CaughtUp { takeover: own.next_generation(options.latest_generation)?, replay: own, backup: None });
+    };
+    let takeover = match own.follow_destination(&log).and_then(|()| take_over(&mut own, &log, options)) {
+        Err(BackupError::NodeBehind) if !options.identities.is_empty() => {
+            return restore_from_destination(&own, survivor, &log, replay_options, options);
         }
-        (Err(error @ BackupError::Io { .. }), _) => {
+        Err(error @ BackupError::Io { .. }) if survivor.is_sufficient => {
+            own.record_unreachable(&error);
+            own.next_generation(options.latest_generation)?
+        }
+        Err(error @ BackupError::Io { .. }) => {
             return Err(failed(format!(
                 "the backup destination may have changes that this node lacks, and cannot be used: {error}. Repair \
                  it or, if it is lost, configure another one, which quarantines every namespace"
             )));
         }
-        (generation, _) => return Ok(CaughtUp { generation: generation?, replay: own, backup: None }),
+        takeover => takeover?,
     };
-    own.check_idle(&log, own.state.next_generation(Generation::NONE)?)?;
-    let (backup, mut replay) = Source::open(None, Some(&config.backup))?.load(replay_options, &mut |_| {})?;
+    Ok(CaughtUp { replay: own, backup: None, takeover })
+}
+
+/// Restores the destination's state in place of the node's `own`, unless that would lose what the node acknowledged.
+fn restore_from_destination<'a>(
+    own: &Replay<'_>,
+    survivor: &Survivor<'_>,
+    log: &LogStore,
+    replay_options: ReplayOptions<'a>,
+    options: &RecoverOptions,
+) -> Result<CaughtUp<'a>, BackupError> {
+    let (backup, mut replay) = Source::open(None, Some(&options.config.backup))?.load(replay_options, &mut |_| {})?;
     let position = |state: &State| (state.generation(), state.index());
     if replay.report().quarantine.is_some() && position(&replay.state) < position(&own.state) {
         let text = "the backup log is ahead of this node, but too damaged to be restored: see `chancery backup drill`. \
                     Repair it, or configure another destination to recover from this node alone";
         return Err(BackupError::Damaged(text.to_owned()));
+    }
+    if let Err(error) = compare_histories(own, survivor, &backup, &mut replay, options) {
+        let reason = format!("the changes that only this node has cannot be listed: {error}");
+        replay.report_unknown_changes(RejectedObject { path: survivor.data_dir.join("audit"), reason });
+    }
+    if !own.state.is_contained_in(&replay.state.log_history().ancestry) {
+        return Err(BackupError::Forked(Box::new(replay.report())));
     }
     // The seal must hold the root key of the state.
     let root_id = |state: &State| state.root_keys().and_then(|row| row.id);
@@ -237,13 +282,65 @@ fn catch_up<'a>(
         }
     };
     check_root(&replay)?;
-    let generation = replay.claim_generation(Some(&log), latest)?;
+    let takeover = take_over(&mut replay, log, options)?;
     check_root(&replay)?;
-    Ok(CaughtUp { replay, backup: Some(backup), generation })
+    Ok(CaughtUp { replay, backup: Some(backup), takeover })
+}
+
+fn take_over(replay: &mut Replay<'_>, log: &LogStore, options: &RecoverOptions) -> Result<Takeover, BackupError> {
+    let RecoverOptions { force, accepts_loss, latest_generation, dry_run, .. } = *options;
+    if dry_run {
+        return replay.next_generation(latest_generation);
+    }
+    replay.take_over(log, TakeoverOptions { force, accepts_loss, latest_generation })
+}
+
+/// Adds to the report of `restored` what it and the node's `own` state each lack.
+fn compare_histories(
+    own: &Replay<'_>,
+    survivor: &Survivor<'_>,
+    backup: &LoadedBackup,
+    restored: &mut Replay<'_>,
+    options: &RecoverOptions,
+) -> Result<(), BackupError> {
+    let start = own.state.audit_log(LogName::Cluster).pruned.size().max(backup.first_leaf);
+    let store = restore::open_audit_store(survivor.data_dir, survivor.node, &options.config)?;
+    let stored_end = own.leaves.first().map_or(own.state.cluster_audit_head().size, |leaf| leaf.index);
+    let read_node = |on_record: &mut dyn FnMut(u64, &[u8])| {
+        let mut index = start;
+        while index < stored_end {
+            let chunk = Handle::current().block_on(store.read(LogName::Cluster, index, stored_end, COPY_BYTES));
+            let leaves = chunk.map_err(failed)?.leaves;
+            if leaves.is_empty() {
+                return Err(failed("this node's copy of the cluster audit log is incomplete"));
+            }
+            for leaf in leaves {
+                on_record(index, &leaf);
+                index += 1;
+            }
+        }
+        own.leaves.iter().for_each(|leaf| on_record(leaf.index, &leaf.bytes));
+        Ok(())
+    };
+    let read_destination = |on_record: &mut dyn FnMut(u64, &[u8])| {
+        let mut index = backup.first_leaf;
+        backup.verified.inspected.read_audit_leaves(&options.identities, &mut |leaf| {
+            on_record(index, leaf);
+            index += 1;
+            Ok(())
+        })?;
+        restored.leaves.iter().for_each(|leaf| on_record(leaf.index, &leaf.bytes));
+        Ok(())
+    };
+    let differences = comparison::differences(start, &read_node, &read_destination);
+    store.close();
+    let (only_on_node, only_in_destination) = differences?;
+    restored.report_differences(only_on_node, only_in_destination);
+    Ok(())
 }
 
 /// Fails if a majority of the voters, counting this node, is still running, because recovery would split the cluster.
-/// A halted node does not count, because it cannot be started again.
+/// A halted node does not count, because it would halt again.
 fn check_quorum_is_lost(data_dir: &DataDir, membership: &Membership, is_halted: bool) -> Result<(), BackupError> {
     let members = read_members(data_dir).map_err(failed)?;
     let key = data_dir.read_private(IDENTITY_FILE).map_err(failed)?.map(SecretBytes::from_vec);

@@ -1,7 +1,7 @@
 //! Restores a backup into the data directory of the first node of a new cluster generation (docs/spec/backup.md §5).
 //!
-//! All files are staged inside the data directory and committed at the end, so a partial restore is never visible. Only
-//! S3 and AWS KMS are contacted: `chancery server` starts from the resulting directory.
+//! All files are staged inside the data directory and committed at the end, so a partial restore is never visible. The
+//! command starts no node: `chancery server` starts from the resulting directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -31,9 +31,9 @@ use super::staging;
 use crate::backup::destination::Destination;
 use crate::backup::generation::{NewGeneration, start_generation};
 use crate::backup::log_store::LogStore;
-use crate::backup::replay::ReplayOptions;
+use crate::backup::replay::{Replay, ReplayOptions, Takeover, TakeoverOptions};
 use crate::backup::source::{LoadedBackup, Source};
-use crate::backup::{BackupError, ReplayReport, VerifiedBackup, clock_check};
+use crate::backup::{BackupError, ReplayReport, VerifiedBackup, clock_check, liveness};
 use crate::seal::{AwsKmsSeal, NewSeal, SealContext};
 use crate::storage_cipher::StorageCipher;
 use crate::{seal, trust_document};
@@ -50,8 +50,10 @@ pub struct RestoreOptions {
     pub identities: Vec<Identity>,
     /// Entries that were proposed after this time are not applied.
     pub until: Option<Time>,
-    /// Restores even if the cluster has just written to the configured destination. That stops it for good.
+    /// Takes over the configured destination even if the cluster is running. It halts once the restored node starts.
     pub force: bool,
+    /// Takes over the configured destination even if that has changes which the restored state lacks.
+    pub accepts_loss: bool,
     /// Skips the plausibility check of this machine's clock.
     pub trusts_clock: bool,
     /// Hashes of the cluster's keys, newest last, of which one must have signed the backup. If empty, any signer is
@@ -179,10 +181,7 @@ pub(crate) fn restore_into(
     let inspected = &backup.verified.inspected;
     let log = configured_log(config, cluster)?;
     if let Some(log) = &log {
-        if !options.force {
-            replay.check_idle(log, Generation::FIRST)?;
-        }
-        replay.follow(log)?;
+        replay.follow_destination(log)?;
     }
     // Compare with the log, because this machine's clock may be wrong.
     if let Some(until) = options.until
@@ -206,7 +205,7 @@ pub(crate) fn restore_into(
     let sealed_root = replay.keyring()?.root(sealed_epoch)?;
     let mut shares = write_seal(options, kind, &dir, &passphrase, cluster, &sealed_root)?;
 
-    let generation = replay.claim_generation(log.as_ref(), options.latest_generation)?;
+    let Takeover { generation, marker } = take_over(&mut replay, log.as_ref(), &api_address, options)?;
     let report = replay.report();
     let keyring = replay.keyring()?;
     let signer = P256Signer::generate();
@@ -230,6 +229,7 @@ pub(crate) fn restore_into(
         replayed_count: report.entries,
         audit_copies: Vec::new(),
         trusted_clock: options.trusts_clock.then(clock::wall),
+        marker,
     };
     let new_generation = start_generation(replay.state, params, clock::wall())?;
     dir.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(failed)?;
@@ -257,6 +257,24 @@ pub(crate) fn restore_into(
         has_admin: state.has_admin(state.time()),
         shares,
     })
+}
+
+/// Takes over `log`, unless the old cluster is running or the restored state lacks changes.
+fn take_over(
+    replay: &mut Replay<'_>,
+    log: Option<&LogStore>,
+    api_address: &str,
+    options: &RestoreOptions,
+) -> Result<Takeover, BackupError> {
+    let RestoreOptions { force, accepts_loss, latest_generation, .. } = *options;
+    let has_log = log.map(|log| log.list(0)).transpose()?.is_some_and(|sequences| !sequences.is_empty());
+    // Even without a log, the old nodes can halt for a later generation at one of their addresses.
+    let replaces_node = replay.state.nodes().any(|(_, node)| node.info.api_address == api_address);
+    if !force && (has_log || replaces_node) {
+        liveness::check_no_node_responds(&replay.state)?;
+    }
+    let Some(log) = log else { return replay.next_generation(latest_generation) };
+    replay.take_over(log, TakeoverOptions { force, accepts_loss, latest_generation })
 }
 
 /// Opens the backup log in the node's destination, if it has one.

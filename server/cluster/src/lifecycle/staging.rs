@@ -12,6 +12,8 @@ use kernel::common::data_dir::{DataDir, DataDirError};
 use kernel::common::node_file::{HALTED_FILE, Membership, NODE_FILE};
 use transport::private_file::FileError;
 
+use crate::backup::last_run::LAST_RUN_FILE;
+
 /// The directory with files that are still being written. A node ignores it, and the next attempt clears it.
 pub(crate) const INCOMPLETE: &str = ".restoring";
 /// The directory with complete files that are not all in place yet.
@@ -43,6 +45,7 @@ pub fn finish(data: &DataDir) -> Result<(), DataDirError> {
     }
     data.remove("authority.sealed")?;
     data.remove(HALTED_FILE)?;
+    data.remove(LAST_RUN_FILE)?;
     let entries = fs::read_dir(&staged).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(io_error(&staged))?;
     let mut names: Vec<_> = entries.iter().map(fs::DirEntry::file_name).filter(|name| name != LOCK).collect();
     names.sort_by_key(|name| name == NODE_FILE);

@@ -15,7 +15,7 @@ pub const IDENTITY_FILE: &str = "identity.key";
 pub const NODE_FILE: &str = "node.json";
 pub(crate) const MEMBERS_FILE: &str = "members.json";
 pub(crate) const REMOVED_FILE: &str = "removed.json";
-/// The file that says why a node must not start again.
+/// The file that says why a node has halted.
 pub const HALTED_FILE: &str = "halted.json";
 
 /// The contents of `node.json`: this node's ID and cluster. Written once, when the node initializes or joins a cluster.
@@ -51,7 +51,7 @@ pub fn belongs_to_a_cluster(data_dir: &std::path::Path) -> bool {
     data_dir.join(NODE_FILE).exists()
 }
 
-/// Returns whether the node has halted because its state was rolled back or superseded. It then refuses to start.
+/// Returns whether the node has halted because its state was rolled back or superseded.
 #[must_use]
 pub fn has_halted(data_dir: &std::path::Path) -> bool {
     data_dir.join(HALTED_FILE).exists()
@@ -144,22 +144,22 @@ pub fn check_not_removed(dir: &DataDir) -> Result<Result<(), Refusal>, DataDirEr
 
 /// The contents of `halted.json`.
 #[derive(Debug, Serialize, Deserialize)]
-struct HaltedFile {
-    reason: String,
+pub struct Halt {
+    /// What happened, and what to do.
+    pub reason: String,
+    /// Whether the backup log showed the cause. The node may then start, and serves again if the log no longer does.
+    #[serde(default)]
+    pub is_shown_by_log: bool,
 }
 
-/// Records that the node must not start again.
-pub(crate) fn write_halted(dir: &DataDir, reason: &str) -> Result<(), DataDirError> {
-    dir.write_json(HALTED_FILE, &HaltedFile { reason: reason.to_owned() })
-}
-
-/// Checks that the node has not halted. The inner result has the reason if it has.
-///
-/// # Errors
-/// Fails if `halted.json` is unreadable or damaged.
-pub fn check_not_halted(dir: &DataDir) -> Result<Result<(), Refusal>, DataDirError> {
-    let halted: Option<HaltedFile> = dir.read_json(HALTED_FILE)?;
-    Ok(halted.map_or(Ok(()), |file| Err(Refusal::new(Reason::PreconditionFailed, file.reason))))
+impl Halt {
+    /// Reads `halted.json`. Returns `None` if the node has not halted.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or damaged.
+    pub fn read(dir: &DataDir) -> Result<Option<Self>, DataDirError> {
+        dir.read_json(HALTED_FILE)
+    }
 }
 
 /// Reads `members.json`. Returns an empty membership if the file does not exist.

@@ -378,17 +378,16 @@ impl Node {
         }
     }
 
-    /// Stops a node whose state must not be served again. It also refuses to start, until the cluster is recovered from
-    /// its data directory. `reason` must say what to do.
-    pub fn halt(&self, reason: &str) {
+    /// Stops a node whose state is out of date, and records why. Its data is kept.
+    pub fn halt(&self, halt: node_file::Halt) {
         if let Ok(unsealed) = self.unsealed() {
             unsealed.lease.relinquish();
         }
-        tracing::error!("{reason}");
-        if let Err(error) = node_file::write_halted(&self.data_dir, reason) {
+        tracing::error!("{}", halt.reason);
+        if let Err(error) = self.data_dir.write_json(node_file::HALTED_FILE, &halt) {
             tracing::error!(%error, "cannot record that this node has halted: do not start it again");
         }
-        self.halt_reason.get_or_init(|| reason.to_owned());
+        self.halt_reason.get_or_init(|| halt.reason);
         self.stop.cancel();
     }
 

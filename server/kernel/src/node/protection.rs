@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use state::{Durability, NodeChange, NodeCommand, Placement, Proposal};
-use types::{Generation, Reason, Refusal, Revision, Time};
+use types::{Reason, Refusal, Revision, Time};
 
 use crate::common::{clock, trace};
 use crate::node::unsealed::UnsealedNode;
@@ -165,12 +165,4 @@ impl UnsealedNode {
     fn record_placement_boxed(&self) -> futures::future::BoxFuture<'_, Result<(), Refusal>> {
         Box::pin(self.record_placement())
     }
-}
-
-/// Returns the reason to halt for a node that has learned of a later generation.
-pub fn superseded_message(generation: Generation) -> String {
-    format!(
-        "a restore or promotion to generation {generation} has superseded this node: keep a copy of `audit`, delete \
-         its data directory, and join it as a new node with a token from `chancery cluster token create --for node`"
-    )
 }

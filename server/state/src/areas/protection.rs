@@ -10,7 +10,8 @@ use types::{Action, KeyId, NodeId, Reason, Refusal, Revision};
 use super::context::{ApplyContext, HandlerResult, refuse};
 use super::description::{Actor, Description, Impact, Target};
 use crate::model::{
-    Cut, MaterialId, Placement, Protection, ProtectionCommand, Reply, SegmentHead, StoredSegment, UnprotectedMaterial,
+    Ancestry, Cut, GenerationMarker, LogHistory, LogPosition, MaterialId, Placement, Protection, ProtectionCommand,
+    Reply, SegmentHead, StoredSegment, UnprotectedMaterial,
 };
 use crate::store::State;
 
@@ -34,6 +35,36 @@ impl State {
     #[must_use]
     pub fn protection(&self) -> Protection {
         self.protection_row().get(&()).copied().unwrap_or_default()
+    }
+
+    /// Returns which objects of the backup log this state descends from.
+    #[must_use]
+    pub fn log_history(&self) -> LogHistory {
+        self.log_history_row().get(&()).cloned().unwrap_or_default()
+    }
+
+    /// Whether this state has every entry of the segment at `position`.
+    #[must_use]
+    pub fn descends_from(&self, position: LogPosition) -> bool {
+        // A state from version 0.2.0 has no ancestry.
+        let Protection { head, cut, .. } = self.protection();
+        head.is_some_and(|head| head.position() == position)
+            || cut.is_some_and(|cut| cut.position() == position)
+            || self.log_history().ancestry.contains(position)
+    }
+
+    /// Whether the history `other` has the entries up to this state's head, and every change that was acknowledged
+    /// after it. Nothing that a caller relies on is then lost if `other` replaces this state.
+    #[must_use]
+    pub fn is_contained_in(&self, other: &Ancestry) -> bool {
+        let protection = self.protection();
+        let Some(head) = protection.head else { return false };
+        let own = self.log_history().ancestry;
+        let has_head = other.contains(head.position());
+        match protection.acknowledged_after_head() {
+            Some(index) => has_head && other.shares_entries(&own, index),
+            None => has_head || (head.is_marker() && other.has_origin_of(&own, head.position().writer)),
+        }
     }
 
     /// Whether the entry at `revision` is protected, or the cluster has no protected index.
@@ -127,10 +158,11 @@ impl State {
         })
     }
 
-    /// Records that a response waits for the entry at `revision`.
+    /// Records that a response waits for the entry at `revision`. A cluster that has given up its destination records
+    /// it too, so that its old log does not seem to have every change.
     pub(crate) fn await_protection(&mut self, revision: Revision) {
         let protection = self.protection();
-        if protection.index.is_some() {
+        if protection.index.is_some() || protection.head.is_some() {
             self.put_protection(Protection { awaited: revision, ..protection });
         }
     }
@@ -184,10 +216,24 @@ pub(crate) fn reconcile_index(ctx: &mut ApplyContext<'_>) {
     }
 }
 
-/// Forgets the previous generation's log. All material becomes usable, because that generation may have protected and
-/// used it in entries that were lost.
-pub(crate) fn reset(ctx: &mut ApplyContext<'_>) {
+/// Continues the log after the new generation's `marker`, or starts a new log. All material becomes usable, because the
+/// previous generation may have protected and used it in entries that were lost.
+pub(crate) fn reset(ctx: &mut ApplyContext<'_>, marker: Option<GenerationMarker>) {
+    let mut history = ctx.state.log_history();
     ctx.state.remove_protection();
+    if let Some(GenerationMarker { writer, sequence, sha256, abandons_changes }) = marker {
+        // No keys are recorded, so the leader writes a full backup before the first segment.
+        let segment = StoredSegment { cut_id: writer.cut_id(0), sha256, keys_sha256: [0; 32] };
+        let head = SegmentHead { sequence, index: ctx.revision.0.saturating_sub(1), segment };
+        ctx.state.put_protection(Protection { head: Some(head), ..Protection::default() });
+        history.ancestry = history.ancestry.branched_at(head.position());
+        if abandons_changes {
+            history.first_own_sequence = sequence;
+        }
+    } else {
+        history.first_own_sequence = 0;
+    }
+    ctx.state.put_log_history(history);
     release_material(ctx);
 }
 
@@ -199,6 +245,8 @@ fn cut(ctx: &mut ApplyContext<'_>, sequence: u64, id: [u8; 16]) -> HandlerResult
     }
     let cut = Cut { sequence, id, index: ctx.revision.0, root_epoch: ctx.state.root_epoch() };
     ctx.state.put_protection(Protection { cut: Some(cut), ..protection });
+    let history = ctx.state.log_history();
+    ctx.state.put_log_history(LogHistory { ancestry: history.ancestry.followed_by(cut.position()), ..history });
     Ok(Reply::Done)
 }
 

@@ -105,6 +105,8 @@ pub struct NewGeneration {
     pub audit_copies: Vec<audit::Head>,
     /// The restoring machine's clock, if the operator confirmed it. Cluster time is reset to it if that is ahead.
     pub trusted_clock: Option<Time>,
+    /// The marker in the backup destination. `None` if the generation starts a new log.
+    pub marker: Option<super::GenerationMarker>,
 }
 
 /// The earlier generations that this state descends from. Each restore starts a new one.

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use types::{KeyId, Revision, SpkiHash};
 
+use super::{LogPosition, WriterId};
+
 /// A step of the leader in protecting the log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ProtectionCommand {
@@ -10,7 +12,7 @@ pub enum ProtectionCommand {
     Cut {
         /// The segment's sequence number.
         sequence: u64,
-        /// A random ID, which no other history of the cluster has.
+        /// A random ID, which no other history of the cluster has. It starts with the leader's [`WriterId`].
         id: [u8; 16],
     },
     /// Records which entries would survive the loss of a site.
@@ -40,7 +42,7 @@ pub struct Protection {
     pub index: Option<Revision>,
     /// The last entry for whose protection a response waits.
     pub awaited: Revision,
-    /// The last segment that is known to be in the destination.
+    /// The last segment that is known to be in the destination, or the marker of a generation that has none yet.
     pub head: Option<SegmentHead>,
     /// The end of the segment that the leader is writing.
     pub cut: Option<Cut>,
@@ -112,7 +114,37 @@ pub enum Durability {
     Required,
 }
 
+impl Cut {
+    /// Returns the position of the segment that ends here.
+    #[must_use]
+    pub const fn position(&self) -> LogPosition {
+        LogPosition { writer: WriterId::of_cut(self.id), sequence: self.sequence, index: self.index }
+    }
+}
+
+impl SegmentHead {
+    /// Returns the segment's position.
+    #[must_use]
+    pub const fn position(&self) -> LogPosition {
+        LogPosition { writer: WriterId::of_cut(self.segment.cut_id), sequence: self.sequence, index: self.index }
+    }
+
+    /// Whether this is a generation marker, which names no keys.
+    #[must_use]
+    pub fn is_marker(&self) -> bool {
+        self.segment.keys_sha256 == [0; 32]
+    }
+}
+
 impl Protection {
+    /// Returns the index of the last change that was acknowledged although the backup log lacks it, if there is any.
+    /// Either the sites protected it, or the cluster had no destination at the time.
+    #[must_use]
+    pub fn acknowledged_after_head(&self) -> Option<u64> {
+        let acknowledged = self.index.map_or(self.awaited, |protected| protected.min(self.awaited)).0;
+        (acknowledged > self.head.map_or(0, |head| head.index)).then_some(acknowledged)
+    }
+
     /// Returns the sequence number of the first segment that has entries after this state's, if it is known.
     #[must_use]
     pub fn next_sequence(&self) -> Option<u64> {

@@ -289,6 +289,8 @@ tables! {
     77 step_table: Table<(Revision, u32), crate::model::ApprovalStep>, plain(put_step, remove_step);
     /// Empty until a lasting root is first chosen.
     78 svid_root_row: Table<(), crate::model::SvidRoot>, single(put_svid_root);
+    /// Empty until the first restore, or the first cut of the backup log.
+    79 log_history_row: Table<(), crate::model::LogHistory>, single(put_log_history);
 }
 
 const _: () = {

@@ -391,6 +391,7 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
             replayed_count: 0,
             audit_copies: Vec::new(),
             trusted_clock: None,
+            marker: None,
         })),
         Command::Namespace(NamespaceCommand::Release { name: namespace() }),
         Command::Node(NodeCommand::ReportErasure { node: NodeId(1), through: Revision(u64::MAX) }),

@@ -253,6 +253,7 @@ impl Scenario {
             replayed_count: 0,
             audit_copies: Vec::new(),
             trusted_clock: None,
+            marker: None,
         };
         apply(&mut state, requests::by(Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into()))?;
         Ok((recovery, state))

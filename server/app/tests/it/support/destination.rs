@@ -62,6 +62,13 @@ impl Destination {
         self.link_to(name);
     }
 
+    /// Copies the objects to a new directory, and returns it with the settings that name it.
+    pub(crate) fn copy(&self) -> (tempfile::TempDir, BackupSettings) {
+        let dir = write_files(&self.objects());
+        let settings = BackupSettings { dir: Some(dir.path().to_owned()), ..self.settings() };
+        (dir, settings)
+    }
+
     /// Returns the backups and the segments.
     pub(crate) fn objects(&self) -> Files {
         let mut files = read_files(&self.dir());

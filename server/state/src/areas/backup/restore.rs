@@ -30,6 +30,7 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
         replayed_count,
         audit_copies,
         trusted_clock,
+        marker,
     } = new;
     let Some(cluster) = ctx.state.cluster().cloned() else {
         return refuse(Reason::NotInitialized, "the backup contains no initialized cluster");
@@ -51,7 +52,7 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     let cause = if backup_hash.is_some() { CloseCause::Restored } else { CloseCause::Forced };
     audit_logs::close_all(ctx, audit_copies, cause);
     remove_all_nodes(ctx);
-    protection::reset(ctx);
+    protection::reset(ctx, *marker);
     ctx.state.put_activity_coverage(ActivityCoverage { since: ctx.now });
     let reason_to_deactivate = if *compromised { DeactivationReason::Compromised } else { DeactivationReason::Lost };
     authorities::deactivate(ctx, |_| true, reason_to_deactivate)?;

@@ -225,6 +225,7 @@ pub(crate) fn new_generation(
         replayed_count: 0,
         audit_copies: Vec::new(),
         trusted_clock: None,
+        marker: None,
     }
 }
 

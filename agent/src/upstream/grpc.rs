@@ -14,6 +14,7 @@ use proto::ca::v1::{
     IssueJwtSvidRequest, IssueX509SvidRequest, WatchRequest,
 };
 use transport::tls::Identity;
+use transport::trust::TrustError;
 use types::{Millis, Posture, Reason};
 
 use crate::limits::MESH_HEARTBEAT_TIMEOUT;
@@ -75,6 +76,10 @@ impl GrpcUpstream {
             // The cluster key was replaced. The message says what to do.
             Err(error) if error.reason() == Some(Reason::PreconditionFailed) => {
                 self.is_pin_replaced.store(true, Ordering::Relaxed);
+                tracing::error!(%error, "cannot refresh the trust document");
+            }
+            // A node that only lags has the same generation. The message says what to do.
+            Err(error @ Error::Trust(TrustError::Outdated { offered, seen })) if offered.0 < seen.0 => {
                 tracing::error!(%error, "cannot refresh the trust document");
             }
             Err(error) => tracing::debug!(%error, "cannot refresh the trust document"),

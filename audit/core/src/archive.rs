@@ -134,13 +134,15 @@ impl ArchiveObject {
 
 /// Returns the name of a cluster's directory in the archive.
 ///
-/// A restore reuses the cluster log's indexes for different records, so each generation has its own directory.
+/// A restore reuses the cluster log's indexes for different records, so each generation has its own directory. Two
+/// restores of one backup can start generations with the same number, but not with the same `id`.
 #[must_use]
-pub fn directory_name(cluster: ClusterId, generation: Generation) -> String {
-    if generation > Generation::FIRST {
-        format!("{cluster}-generation-{}", u64::from(generation))
-    } else {
-        cluster.to_string()
+pub fn directory_name(cluster: ClusterId, generation: Generation, id: Option<u64>) -> String {
+    let number = u64::from(generation);
+    match id {
+        Some(id) => format!("{cluster}-generation-{number}-{id:016x}"),
+        None if generation > Generation::FIRST => format!("{cluster}-generation-{number}"),
+        None => cluster.to_string(),
     }
 }
 
@@ -234,8 +236,9 @@ mod tests {
         for wrong in ["7-12.jsonl.zst".to_owned(), format!("{name}#1"), object_name(7, 7)] {
             assert_eq!(parse_object_name(&wrong), None, "{wrong}");
         }
-        assert_eq!(directory_name(CLUSTER, Generation::FIRST), CLUSTER.to_string());
+        assert_eq!(directory_name(CLUSTER, Generation::FIRST, None), CLUSTER.to_string());
         let second = Generation::try_from(2_u64).expect("in range");
-        assert_eq!(directory_name(CLUSTER, second), format!("{CLUSTER}-generation-2"));
+        assert_eq!(directory_name(CLUSTER, second, None), format!("{CLUSTER}-generation-2"));
+        assert_eq!(directory_name(CLUSTER, second, Some(0xab)), format!("{CLUSTER}-generation-2-00000000000000ab"));
     }
 }

@@ -254,7 +254,8 @@ impl From<chancery_client::Error> for Failure {
                 Some(NO_QUORUM_HINT)
             }
             (Error::Trust(TrustError::Outdated { .. }), _) => Some(
-                "if the cluster was restored, restore it again with `--latest-generation` set to the previously seen generation",
+                "check `--addr`; `chancery context list -o json` shows the credentials directory; rehearse with \
+                 `chancery backup copy`, which does not have this effect",
             ),
             (Error::Unreachable { .. }, _) => {
                 Some("check `--addr`, and that `chancery server` is running on the nodes")

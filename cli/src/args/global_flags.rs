@@ -62,9 +62,12 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[OUTPUT, &["credentials", "passphrase-file"]],
     ),
     (&["auth operator key lock"], &[OUTPUT, &["credentials"]]),
-    (&["auth operator key join", "auth login"], &[OUTPUT, &["addr", "credentials", "cluster-key", "timeout"]]),
+    (
+        &["auth operator key join", "auth login", "context copy"],
+        &[OUTPUT, &["addr", "credentials", "cluster-key", "timeout"]],
+    ),
     (&["auth logout", "context pin"], &[OUTPUT, &["addr", "credentials", "cluster-key", "timeout", "dry-run"]]),
-    (&["backup verify", "backup restore", "backup drill"], &[OUTPUT, &["credentials", "cluster-key"]]),
+    (&["backup verify", "backup restore", "backup copy", "backup drill"], &[OUTPUT, &["credentials", "cluster-key"]]),
     // Commands on the resources of a namespace.
     (&["key", "entry", "security identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (
@@ -267,11 +270,12 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
         let message = format!("`--{flag}` does not apply to `chancery {command}`: remove it\n");
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
-    if cli.globals.cluster_key.len() > 1 && !matches!(rule, "backup verify" | "backup restore" | "backup drill") {
+    let reads_backups = matches!(rule, "backup verify" | "backup restore" | "backup copy" | "backup drill");
+    if cli.globals.cluster_key.len() > 1 && !reads_backups {
         let message = format!("`chancery {path}` takes only one `--cluster-key`\n");
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
-    let edits_contexts = path.starts_with("context ") && rule != "context pin";
+    let edits_contexts = path.starts_with("context ") && !matches!(rule, "context pin" | "context copy");
     cli.globals.uses_context =
         !edits_contexts && allowed.concat().iter().any(|flag| matches!(*flag, "credentials" | "namespace"));
     cli.globals.has_default_namespace = matches.value_source("namespace") == Some(ValueSource::DefaultValue);

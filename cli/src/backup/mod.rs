@@ -1,5 +1,6 @@
 //! `chancery backup`: creates, verifies and restores backups (docs/operate/backup.md).
 
+mod copy_view;
 mod drill;
 mod files;
 mod restore;
@@ -13,7 +14,7 @@ use cli_common::{Context, Failure};
 
 use self::drill::DrillArgs;
 use self::files::DecryptionArgs;
-use self::restore::RestoreArgs;
+use self::restore::{CopyArgs, RestoreArgs};
 use self::signer::SignerArgs;
 
 /// Subcommands of `backup`.
@@ -60,11 +61,17 @@ pub(crate) enum BackupCommand {
     ///
     /// Applies the backup log to the newest backup, and starts a new generation of the same cluster with this node
     /// only. It first checks for 20 s that the old cluster has stopped; if that runs again later, it halts. The data
-    /// directory must be absent or empty, and is left that way if the restore fails.
+    /// directory must be absent or empty, and is left that way if the restore fails. To rehearse, use `backup copy`.
     ///
     /// Without a complete log, later keys are lost and later revocations are undone. Every namespace is then
     /// quarantined: its keys cannot be used and no SVIDs are issued until `namespace release`.
     Restore(Box<RestoreArgs>),
+    /// Copy a cluster from its backups, for a rehearsal or for staging, by creating the data directory of a first node
+    ///
+    /// Only reads the source, so the original keeps running. The copy has the original's keys, admins and
+    /// configuration, but its own cluster ID, cluster key and CAs, so no client or destination takes it for the
+    /// original. Protect it like the original, because it can decrypt the original's data.
+    Copy(Box<CopyArgs>),
     /// Restore the newest state in memory, and check that every key version unwraps
     ///
     /// Only reads the destination, so the cluster can keep running. Exits with 7 if a backup or the log is damaged or
@@ -80,6 +87,7 @@ pub(crate) async fn run(command: BackupCommand, context: &Context) -> Result<(),
         BackupCommand::List { dir: Some(dir) } => files::list_local(&dir, context),
         BackupCommand::List { dir: None } => files::list(context).await,
         BackupCommand::Restore(args) => restore::run(*args, context).await,
+        BackupCommand::Copy(args) => restore::run((*args).into(), context).await,
         BackupCommand::Drill(args) => drill::run(args, context).await,
         BackupCommand::Verify { backup, opening, origin } => files::verify(backup, opening, origin, context).await,
     }

@@ -1,4 +1,4 @@
-//! `chancery backup restore`: creates a data directory for `chancery server` from a backup and its log.
+//! `chancery backup restore` and `backup copy`: create a node's data directory from a backup and its log.
 
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,7 @@ use server::restore::{RestoreOptions, RestoreOutcome, Step, restore};
 use transport::credentials::CredentialsDir;
 use types::{Generation, Time};
 
+use super::copy_view;
 use super::files::DecryptionArgs;
 use super::signer::SignerArgs;
 use crate::shared::backups::{ReviewView, backup_failure, run_blocking};
@@ -59,6 +60,51 @@ pub(crate) struct RestoreArgs {
     /// not show it [default: the latest seen by the local credentials]
     #[arg(long, value_name = "N", default_value_t = 0)]
     latest_generation: u64,
+    #[arg(skip)]
+    is_copy: bool,
+}
+
+/// Arguments of `backup copy`.
+#[derive(Args, Debug)]
+pub(crate) struct CopyArgs {
+    /// Directory or s3://bucket/prefix with the original's backups, or one backup's file or URL; after a named backup,
+    /// the log is applied up to the next restore [default: the destination in the configuration]
+    #[arg(long, value_name = "SOURCE")]
+    backup: Option<PathBuf>,
+    /// Stop at this time ("2026-12-30 14:00" in UTC, or with an offset such as +01:00), at the end of this day, or
+    /// this long ago (1h), and list the later keys and revocations
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text).map(|time| time.end(now())))]
+    until: Option<Time>,
+    /// Set cluster time to this machine's clock, even if that is behind the backup or far ahead of it
+    #[arg(long)]
+    trust_clock: bool,
+    #[command(flatten)]
+    decryption: DecryptionArgs,
+    #[command(flatten)]
+    signer: SignerArgs,
+    #[command(flatten)]
+    node: NodeArgs,
+    #[command(flatten)]
+    shares: ShareArgs,
+}
+
+impl From<CopyArgs> for RestoreArgs {
+    fn from(CopyArgs { backup, until, trust_clock, decryption, signer, node, shares }: CopyArgs) -> Self {
+        Self {
+            backup,
+            until,
+            force: false,
+            accept_loss: false,
+            trust_clock,
+            decryption,
+            signer,
+            node,
+            shares,
+            compromised: false,
+            latest_generation: 0,
+            is_copy: true,
+        }
+    }
 }
 
 /// Returns the latest cluster generation that the local credentials have seen, or 0. The client would reject a restored
@@ -101,6 +147,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
         latest_generation: seen,
         shares: counts,
         passphrase,
+        is_copy: args.is_copy,
     };
     let (options, mut restored) = run_blocking(move || {
         let restored = restore(&options, &mut |step| {
@@ -115,6 +162,9 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     save_shares(shares.seal_shares_dir.as_deref(), std::mem::take(&mut restored.shares));
     if options.pinned.is_empty() {
         note("note: the backup's signer was not checked (--any-cluster)");
+    }
+    if let Some(copy) = &restored.copy {
+        return copy_view::print(&restored, copy, &options.config, shares.seal_shares_dir.as_deref(), context);
     }
     print_outcome(&restored, &options.config, shares.seal_shares_dir.as_deref(), context)
 }

@@ -220,7 +220,10 @@ const NODE_COLUMNS: Columns<NodeStatus> = &[
 ];
 
 fn status_text(status: &ClusterStatus) -> String {
-    let table = Table::of(NODE_COLUMNS, &status.nodes).text();
+    let mut table = Table::of(NODE_COLUMNS, &status.nodes).text();
+    if !status.original_cluster_id.is_empty() {
+        table = format!("this cluster is a copy of cluster {}\n{table}", printable(&status.original_cluster_id));
+    }
     let voters = || status.nodes.iter().filter(|node| node.voting);
     let total = voters().count();
     let up = voters().filter(|node| node.reachable && !node.sealed).count();
@@ -259,6 +262,13 @@ mod tests {
         };
         let text = status_text(&status);
         assert!(text.ends_with("\nno quorum: 1 of 3 voters up, 2 needed"), "{text}");
+    }
+
+    #[test]
+    fn status_of_a_copy_says_so_first() {
+        let status = ClusterStatus { original_cluster_id: "0a1b".to_owned(), ..ClusterStatus::default() };
+        assert!(status_text(&status).starts_with("this cluster is a copy of cluster 0a1b\n"));
+        assert!(!status_text(&ClusterStatus::default()).contains("copy"));
     }
 
     #[test]

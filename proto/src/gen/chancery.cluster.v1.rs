@@ -906,6 +906,9 @@ pub struct ClusterStatus {
     /// cluster has one site and no backup destination.
     #[prost(uint64, optional, tag = "52")]
     pub protected_index: ::core::option::Option<u64>,
+    /// ID of the cluster that this one is a copy of, in hexadecimal. Empty unless `chancery backup copy` made it.
+    #[prost(string, tag = "70")]
+    pub original_cluster_id: ::prost::alloc::string::String,
 }
 /// Request for `ClusterService.GetExpiries`.
 #[derive(Debug)]
@@ -1535,6 +1538,9 @@ pub struct WhoAmIResponse {
     /// The node's current time. Compute deadlines from it, because the caller's own clock may be wrong.
     #[prost(message, optional, tag = "9")]
     pub current_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether this cluster is a copy, which `chancery backup copy` made for a rehearsal or for staging.
+    #[prost(bool, tag = "10")]
+    pub is_copy: bool,
 }
 /// Request for `ClusterService.GetTrustDocument`.
 #[derive(Debug)]

@@ -36,7 +36,7 @@
 //! | `creators` | Who created each thing that gives access, and what a revoked operator leaves behind |
 //! | `namespaces` | Creating, changing and destroying namespaces |
 //! | `compromise` | Replacing the cluster's secrets after a node was compromised |
-//! | `backup` | Restoring, and the generations that restores start |
+//! | `backup` | Restoring and copying, and the generations that restores start |
 //! | `cluster` | Initialization, nodes, cluster time, the version, leases and limits |
 //!
 //! # Making a change
@@ -94,7 +94,7 @@ pub use model::{BudgetLease, LostRange};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
 pub use model::{ClockOffset, ClockSample, ClockStatus, SteadyTime};
 pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
-pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
+pub use model::{CompromiseCommand, KeyReplacement, NewCopy, ReplacedKey};
 pub use model::{Durability, MaterialId, Placement, ProtectionCommand, StoredSegment};
 pub use model::{ExternalAuthoritiesCommand, ExternalSource, HoldCommand, MountCommand, SubjectCommand};
 pub use model::{

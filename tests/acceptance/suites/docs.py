@@ -22,9 +22,9 @@ from harness.process import CommandFailed, Process, run, step, wait_for
 DOCS, BOOK = tools.REPOSITORY / "docs", (tools.REPOSITORY / "target/book").resolve()
 ONE_NODE, INSTALL, RESTORE = "install/one-node.md", "install/production.md", "runbooks/restore.md"
 NODES = ["kms-1", "kms-2", "kms-3"]
-PLACEHOLDERS = ["BACKUP_RECIPIENT", "CLUSTER_ID", "CLUSTER_KEY", "REQUEST_NUMBER", "CHANGE_HASH"]
+PLACEHOLDERS = ["BACKUP_RECIPIENT", "CLUSTER_ID", "CLUSTER_KEY", "COPY_KEY", "REQUEST_NUMBER", "CHANGE_HASH"]
 # The prose before each block names in bold the machines that run it.
-MACHINE = re.compile(r"\*\*(every node|kms-\d|web-1|Alice|Bob|Carol)\*\*")
+MACHINE = re.compile(r"\*\*(every node|kms-\d|web-1|staging|Alice|Bob|Carol)\*\*")
 # Starts every script. The timeout is generous, because the machine may be busy.
 PREFIX = "exec 2>&1\nexport CHANCERY_TIMEOUT=60s\n"
 SCP = re.compile(r"^scp (?:-p )?(\S+) root@([\w-]+)\.example\.org:(\S*)\n", re.MULTILINE)
@@ -276,13 +276,14 @@ class Production(unittest.TestCase):
         step(f"logs: {self.directory}")
         self.reader = Reader(PLACEHOLDERS)
         tools.packages()
-        names = ["s3", "alice", "bob", "carol", "web-1", *NODES]
+        names = ["s3", "alice", "bob", "carol", "web-1", "staging", *NODES]
         with hosts([f"{name}.example.org" for name in names], self.directory) as started:
             self.hosts = dict(zip(names, started))
             with self.bucket():
                 for name in names[1:]:
                     self.prepare(name)
                 self.install()
+                self.practice()
                 self.lose_the_cluster()
                 self.restore()
         written = {block.script for page in (INSTALL, RESTORE) for block in blocks(page)}
@@ -303,6 +304,10 @@ class Production(unittest.TestCase):
         self.assertEqual(re.findall(r"^(\w+) +enrolled", operators, re.MULTILINE), ["alice", "bob", "carol"])
         self.assert_refused("bob", "chancery cluster token create --for node", "APPROVAL_REQUIRED")
         self.assert_refused("alice", "echo secret | chancery encrypt invoices", "PERMISSION_DENIED")
+
+    def practice(self):
+        self.follow(RESTORE, "Practice on a copy")
+        self.hosts["staging"].run("systemctl stop chancery")
 
     def lose_the_cluster(self):
         step("disable a key, create one, rotate another, and at once lose every node")

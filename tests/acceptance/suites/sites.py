@@ -12,6 +12,7 @@ from harness import aws_tools, tools
 from harness.process import CommandFailed, step, wait_for
 from harness.sites import ROUND_TRIP, SITES, STORAGE, SiteCluster
 from harness.traffic import ENCRYPTIONS, NEW_MATERIAL, REVOCATIONS, Traffic
+from suites.copies import Copies  # noqa: F401 (unittest runs imported classes)
 
 from .sites_histories import CarelessOperator, Mistakes  # noqa: F401
 

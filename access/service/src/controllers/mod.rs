@@ -8,6 +8,7 @@ mod signal_pruning;
 use std::sync::Arc;
 
 use kernel::node::Node;
+use kernel::node::copy::run_unless_copy;
 use kernel::node::unsealed::UnsealedNode;
 
 /// Spawns the tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
@@ -19,6 +20,7 @@ pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>) {
     tasks.spawn("binding pruning", binding_pruning::run(unsealed()));
     tasks.spawn("signal pruning", signal_pruning::run(unsealed()));
     for stream in &node().config.signal_polls {
-        tasks.spawn("signal poll", signal_poll::run(node(), unsealed(), stream.clone()));
+        let poll = Box::pin(signal_poll::run(node(), unsealed(), stream.clone()));
+        tasks.spawn("signal poll", run_unless_copy(unsealed(), "signals.poll", poll));
     }
 }

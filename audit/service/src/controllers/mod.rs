@@ -8,6 +8,7 @@ pub mod sinks;
 use std::sync::Arc;
 
 use kernel::node::Node;
+use kernel::node::copy::run_unless_copy;
 use kernel::node::unsealed::UnsealedNode;
 
 /// Spawns the tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
@@ -20,6 +21,7 @@ pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>) {
     // These are idle unless this node is the leader.
     tasks.spawn_finite("audit archive", archive::run(node(), unsealed()));
     for sink in &node().config.audit.sinks {
-        tasks.spawn("audit sink", sinks::run(node(), unsealed(), sink.clone()));
+        let delivery = Box::pin(sinks::run(node(), unsealed(), sink.clone()));
+        tasks.spawn("audit sink", run_unless_copy(unsealed(), "audit.sinks", delivery));
     }
 }

@@ -1,5 +1,6 @@
-//! `chancery context`: manages named contexts. They are local settings, so only `context pin` contacts a cluster.
+//! `chancery context`: manages named contexts. Only `context copy` and `context pin` contact a cluster.
 
+mod copy;
 mod pin;
 
 use std::path::PathBuf;
@@ -17,6 +18,15 @@ use transport::credentials::CredentialsDir;
 pub(crate) enum ContextCommand {
     #[command(flatten)]
     Named(NamedCommand),
+    /// Create a context for a copy of the cluster, with the current operator's key
+    ///
+    /// Pass the `--addr` and `--cluster-key` that `backup copy` printed. The new context has its own credentials
+    /// directory, so using it never changes the credentials for the original. It does not become the current context.
+    Copy {
+        /// Name of the new context
+        #[arg(value_parser = parse_name)]
+        name: String,
+    },
     /// Trust a new cluster key after a compromise recovery
     #[command(subcommand)]
     Pin(pin::PinCommand),
@@ -91,6 +101,7 @@ const CONTEXT_COLUMNS: Columns<ContextView> = &[
 pub(crate) async fn run(command: ContextCommand, context: &Context) -> Result<(), Failure> {
     match command {
         ContextCommand::Named(command) => run_named(command, context),
+        ContextCommand::Copy { name } => copy::run(name, context).await,
         ContextCommand::Pin(command) => pin::run(command, context).await,
     }
 }

@@ -157,6 +157,19 @@ impl CredentialsDir {
         private_file::write(&self.0.join(PUBLIC_KEY_FILE), format!("{}\n", key.public_key_line()).as_bytes())
     }
 
+    /// Copies the key of `other` as it is stored, so an encrypted key stays encrypted and one in ssh-agent stays there.
+    ///
+    /// # Errors
+    /// Fails if this directory already has a key, or a file cannot be read or written.
+    pub fn copy_key_from(&self, other: &Self) -> Result<(), FileError> {
+        for name in [KEY_FILE, PUBLIC_KEY_FILE] {
+            if let Some(content) = private_file::read_if_exists(&other.0.join(name))?.map(zeroize::Zeroizing::new) {
+                private_file::write_new(&self.0.join(name), &content)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether a login is saved. It may have expired.
     #[must_use]
     pub fn has_login(&self) -> bool {

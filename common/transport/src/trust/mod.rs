@@ -59,9 +59,15 @@ pub enum TrustError {
     /// The statement is too large or not well formed.
     #[error("the trust document is malformed: {0}")]
     Malformed(String),
-    /// The document is older than one seen before. The server is lagging, was restored, or is replaying an old
-    /// document.
-    #[error("the trust document is older (generation {}, sequence {}) than the one seen before ({}, {})", .offered.0, .offered.1, .seen.0, .seen.1)]
+    /// The document is older than one seen before. The server is lagging, was superseded or is replaying an old
+    /// document, or the client has connected to a restore that was only a rehearsal.
+    #[error(
+        "the trust document is older (generation {}, sequence {}) than the one seen before ({}, {}): this node is \
+         behind or was replaced, or this client has connected to another restore of the cluster, such as a rehearsal. \
+         In that last case, if this address is the real cluster's, stop the rehearsal, delete `trust.json` in the \
+         client's credentials or data directory, and restart the client",
+        .offered.0, .offered.1, .seen.0, .seen.1
+    )]
     Outdated {
         /// Generation (which increases with each restore) and sequence number of the rejected document.
         offered: (u64, u64),

@@ -91,6 +91,22 @@ fn cache_rejects_older_and_stores_newer_documents() {
 }
 
 #[test]
+fn advice_after_a_rehearsal_works() {
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let cache = TrustCache::new(dir.path().join("trust.json"));
+    let key = P256Signer::generate();
+    let document =
+        |statement: TrustStatement| TrustDocument::verify(sign(&statement, &key), pin(&key)).expect("verifies");
+    let production = document(statement(5));
+    cache.store(&document(TrustStatement { generation: 2, ..statement(1) }), pin(&key)).expect("stores");
+
+    let error = cache.store(&production, pin(&key)).expect_err("is older").to_string();
+    assert!(error.contains("delete `trust.json`"), "{error}");
+    std::fs::remove_file(cache.path()).expect("removes");
+    cache.store(&production, pin(&key)).expect("accepts production again");
+}
+
+#[test]
 fn corrupt_cache_fails_and_is_not_deleted() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let cache = TrustCache::new(dir.path().join("trust.json"));

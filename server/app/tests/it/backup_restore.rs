@@ -176,6 +176,7 @@ pub(crate) fn restore_options(
         latest_generation: Generation::NONE,
         shares: None,
         passphrase: None,
+        is_copy: false,
     }
 }
 

@@ -11,10 +11,11 @@
 //! For a restore, `source` chooses the backup, `replay` applies the log, `comparison` lists what a surviving node and
 //! the destination each lack, `clock_check` checks the clock, `liveness` checks that the old cluster has stopped, and
 //! `generation` starts the next cluster generation. Nothing here needs a running node: `prepared_backup` takes a
-//! backup, and `lifecycle::restore` restores one.
+//! backup, and `lifecycle::restore` restores one. `copy` makes the restored state that of another cluster.
 
 pub(crate) mod clock_check;
 pub(crate) mod comparison;
+pub(crate) mod copy;
 pub(crate) mod destination;
 mod drill;
 mod error;
@@ -41,6 +42,7 @@ pub(crate) mod write;
 #[cfg(test)]
 mod tests;
 
+pub use copy::CopyReport;
 use crypto::LockedSecret;
 pub use destination::{download, list};
 pub use drill::{DrillOptions, DrillReport, drill};

@@ -131,6 +131,8 @@ pub(crate) struct Replay<'a> {
     /// The first object after the cluster's last that follows a gap. The cluster would not write after it.
     stray: Option<u64>,
     listed_changes: BTreeSet<(&'static str, String)>,
+    /// Whether the log ends at the marker of a later generation. Only a copy may leave out what follows.
+    pub(super) ends_at_marker: bool,
 }
 
 impl<'a> Replay<'a> {
@@ -157,6 +159,7 @@ impl<'a> Replay<'a> {
             latest_generation: state.generation(),
             stray: None,
             listed_changes: BTreeSet::new(),
+            ends_at_marker: false,
             state,
         })
     }
@@ -202,6 +205,8 @@ impl<'a> Replay<'a> {
                 match self.read_object(sequence, &bytes) {
                     Ok(()) => {}
                     Err(ObjectError::Rejected(reason)) => self.reject(log.locate(sequence), reason),
+                    Err(ObjectError::EndOfHistory) if self.may_continue_after(log, sequence)? => {}
+                    Err(ObjectError::EndOfHistory) => return Ok(()),
                     Err(ObjectError::NodeBehind) => return Err(BackupError::NodeBehind),
                     Err(ObjectError::NoIdentity) => return Err(BackupError::NoSegmentIdentity(log.locate(sequence))),
                 }
@@ -322,6 +327,18 @@ impl<'a> Replay<'a> {
         self.report.rejected.push(source);
     }
 
+    /// Replaces the state and the root key with those of a copy. The report still says what the state lacks.
+    pub(super) fn continue_as_copy(&mut self, state: State, root: Arc<Root>) -> Result<(), BackupError> {
+        self.stopped = self.report().quarantine;
+        // The copy has none of the original's cluster keys, so it needs no compromise recovery.
+        self.report.is_exposed = false;
+        self.options.pinned = &[];
+        self.cluster = state.require_cluster()?.id;
+        self.roots = vec![root];
+        self.state = state;
+        Ok(())
+    }
+
     /// Returns a keyring with the state's active root key.
     pub(crate) fn keyring(&self) -> Result<Keyring, BackupError> {
         let epoch = self.state.root_epoch();
@@ -386,6 +403,13 @@ impl<'a> Replay<'a> {
         Ok(log.create(sequence, bytes)?.then_some(marker))
     }
 
+    /// Whether the marker at `sequence` was abandoned, or may have been: the state's generation or another marker follows.
+    fn may_continue_after(&self, log: &LogStore, sequence: u64) -> Result<bool, BackupError> {
+        let Some((next, bytes)) = log.read(&[sequence.saturating_add(1)])?.pop() else { return Ok(false) };
+        let header = Segment::parse(&bytes, self.cluster, next).map(|segment| segment.header);
+        Ok(header.is_ok_and(|header| header.entries.is_none() || header.generation == self.state.generation()))
+    }
+
     fn read_object(&mut self, sequence: u64, bytes: &[u8]) -> Result<(), ObjectError> {
         let segment = Segment::parse(bytes, self.cluster, sequence)?;
         let own_key = self.own_key();
@@ -402,6 +426,10 @@ impl<'a> Replay<'a> {
         let is_current = segment.signer == own_key || Some(segment.signer) == self.later_key();
         if is_current {
             self.stray = None;
+        }
+        let is_later_marker = header.entries.is_none() && header.generation > self.state.generation();
+        if self.ends_at_marker && is_current && is_later_marker {
+            return Err(ObjectError::EndOfHistory);
         }
         let pending = self.state.protection().cut.and_then(|cut| segment.stored_for(cut.id));
         if pending.is_some() {
@@ -530,6 +558,8 @@ impl<'a> Replay<'a> {
 enum ObjectError {
     /// The object is invalid, and the replay goes on without it.
     Rejected(String),
+    /// The object is the marker at which the copied history ends.
+    EndOfHistory,
     NodeBehind,
     NoIdentity,
 }

@@ -53,6 +53,16 @@ impl Source {
         options: ReplayOptions<'a>,
         on_progress: &mut dyn FnMut(u64),
     ) -> Result<(LoadedBackup, Replay<'a>), BackupError> {
+        self.load_for(false, options, on_progress)
+    }
+
+    /// Like [`Self::load`]. If `is_copy`, the log after a named backup ends where the next generation begins.
+    pub(crate) fn load_for<'a>(
+        &self,
+        is_copy: bool,
+        options: ReplayOptions<'a>,
+        on_progress: &mut dyn FnMut(u64),
+    ) -> Result<(LoadedBackup, Replay<'a>), BackupError> {
         let mut rejected = Vec::new();
         let names = match &self.name {
             Some(name) => vec![name.clone()],
@@ -81,6 +91,7 @@ impl Source {
             let report =
                 ReplayReport { backup: Some(path.clone()), rejected: rejected.clone(), ..ReplayReport::default() };
             let mut replay = Replay::new(state, roots, report, options)?;
+            replay.ends_at_marker = is_copy && self.name.is_some();
             let log = LogStore::open(&self.destination, replay.cluster());
             replay.follow(&log)?;
             state::SupportedVersions::CURRENT.check_data(replay.state.version())?;

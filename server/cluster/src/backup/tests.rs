@@ -598,6 +598,7 @@ fn restore_options(cluster: &TestCluster, dir: &Path) -> RestoreOptions {
         latest_generation: Generation::NONE,
         shares: None,
         passphrase: None,
+        is_copy: false,
     }
 }
 

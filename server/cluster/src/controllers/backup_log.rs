@@ -17,7 +17,6 @@ use types::Refusal;
 
 use super::backup_schedule::back_up;
 use super::protected_index::{DestinationVerified, protectable};
-use crate::backup::BackupError;
 use crate::backup::destination::Destination;
 use crate::backup::last_run::LastRun;
 use crate::backup::liveness::HEARTBEAT_INTERVAL;
@@ -26,6 +25,7 @@ use crate::backup::log_ownership::{LogOwnership, Verdict};
 use crate::backup::log_store::LogStore;
 use crate::backup::segment::{self, EntryRange, Header};
 use crate::backup::verify::cluster_signer;
+use crate::backup::{BackupError, copy};
 use crate::metrics::BackupMetrics;
 
 /// Interval between two comparisons of the state with the destination.
@@ -65,6 +65,8 @@ pub(super) struct BackupLog {
     paced_until: Instant,
     /// The cut for which this node last wrote a full backup, and the index of that backup.
     last_backup: Option<(Cut, u64)>,
+    /// Whether this cluster is a copy, and has found that no other cluster uses the destination.
+    has_own_destination: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -96,6 +98,7 @@ impl BackupLog {
             last_segment: None,
             paced_until: Instant::now(),
             last_backup: None,
+            has_own_destination: false,
             node,
             unsealed,
         }
@@ -126,6 +129,7 @@ impl BackupLog {
         if !self.unsealed.state().is_initialized() {
             return Err(StepError::Interrupted);
         }
+        self.check_copy_has_own_destination().await?;
         let leader_term = self.unsealed.is_leader().then(|| self.unsealed.raft.status().term);
         let at = ClockReading::now().boot;
         let is_current = |check: &Check| check.leader_term == leader_term && at < check.at + CHECK_INTERVAL;
@@ -242,6 +246,17 @@ impl BackupLog {
         let text = "it lacks the log that the cluster wrote: check that it is mounted, and that all nodes share one \
                     destination. To start again in a new one, put a backup from `chancery backup create` in it";
         Err(StepError::Destination(text.to_owned()))
+    }
+
+    /// Fails if this cluster is a copy, and the destination is another cluster's. This must precede every write.
+    async fn check_copy_has_own_destination(&mut self) -> Result<(), StepError> {
+        let original = self.unsealed.state().original().filter(|_| !self.has_own_destination);
+        let Some(original) = original else { return Ok(()) };
+        let config = self.node.config.backup.clone();
+        let cluster = self.unsealed.cluster;
+        self.with_store(move |_| copy::check_destination(&config, cluster, original)).await?;
+        self.has_own_destination = true;
+        Ok(())
     }
 
     fn is_segment_due(&self, state: &State) -> bool {

@@ -28,6 +28,7 @@ use types::{ClusterId, Generation, NodeId, SpkiHash, Time, limits};
 
 use super::join_socket::JOIN_SOCKET;
 use super::staging;
+use crate::backup::copy::{CopyReport, make_copy};
 use crate::backup::destination::Destination;
 use crate::backup::generation::{NewGeneration, start_generation};
 use crate::backup::log_store::LogStore;
@@ -68,6 +69,9 @@ pub struct RestoreOptions {
     pub shares: Option<(u8, u8)>,
     /// The passphrase for a passphrase seal, if the configuration names no file.
     pub passphrase: Option<SecretBytes>,
+    /// Makes a copy, which is another cluster with the same data (docs/spec/copy.md). It only reads the source, and
+    /// does not wait for the original to stop.
+    pub is_copy: bool,
 }
 
 /// The result of a restore. A node can now be started from the data directory.
@@ -89,6 +93,8 @@ pub struct RestoreOutcome {
     pub has_admin: bool,
     /// The shares of the new Shamir seal, if any. This is the only copy.
     pub shares: Vec<SecretBytes>,
+    /// How the cluster differs from the original, if it is a copy.
+    pub copy: Option<CopyReport>,
 }
 
 /// A progress step of a restore. Tests use these to interrupt it.
@@ -170,16 +176,18 @@ pub(crate) fn restore_into(
     seal::check_passphrase(kind, passphrase.expose()).map_err(|error| BackupError::Settings(error.to_string()))?;
     let mut progress_result = Ok(());
     let source = Source::open(options.source.as_deref(), Some(&config.backup))?;
-    let loaded = source.load(ReplayOptions { identities, pinned, until: options.until }, &mut |bytes| {
+    let replay_options = ReplayOptions { identities, pinned, until: options.until };
+    let loaded = source.load_for(options.is_copy, replay_options, &mut |bytes| {
         if progress_result.is_ok() {
             progress_result = on_step(Step::Reading(bytes));
         }
     });
     progress_result?;
     let (backup, mut replay) = loaded?;
+    let copy = options.is_copy.then(|| make_copy(&mut replay, config)).transpose()?;
     let cluster = replay.cluster();
     let inspected = &backup.verified.inspected;
-    let log = configured_log(config, cluster)?;
+    let log = if options.is_copy { None } else { configured_log(config, cluster)? };
     if let Some(log) = &log {
         replay.follow_destination(log)?;
     }
@@ -256,6 +264,7 @@ pub(crate) fn restore_into(
         replay: report,
         has_admin: state.has_admin(state.time()),
         shares,
+        copy,
     })
 }
 

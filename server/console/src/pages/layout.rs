@@ -78,6 +78,7 @@ impl Page {
             groups: sidebar(context, self.area),
             breadcrumb: is_below_area.then(|| Link::new(self.area.label, self.area.href(context))),
             principal: context.session.principal.clone(),
+            is_copy: context.session.who.is_copy,
             csrf_token: context.session.csrf_token.clone(),
             now: context.session.now.0,
             result: context.result.clone(),
@@ -97,6 +98,8 @@ struct Frame {
     groups: Vec<Group>,
     breadcrumb: Option<Link>,
     principal: String,
+    /// Whether the cluster is a copy, which every page says.
+    is_copy: bool,
     csrf_token: String,
     /// The node's time in milliseconds. Relative times use it, because the browser's clock may be wrong.
     now: u64,

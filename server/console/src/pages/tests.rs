@@ -348,6 +348,14 @@ async fn overview_shows_the_lasting_root_only_if_there_is_one() {
 }
 
 #[tokio::test]
+async fn pages_of_a_copy_say_so() {
+    let admin = Browser::with_role("admin", "cluster");
+    assert!(!admin.get("/console/").await.html.contains("is a copy"));
+    admin.reply(Action::WhoAmI, &WhoAmIResponse { is_copy: true, ..Default::default() });
+    assert!(admin.get("/console/").await.html.contains("This cluster is a copy."));
+}
+
+#[tokio::test]
 async fn overview_lists_every_warning_and_the_worst_findings() {
     let admin = Browser::with_role("admin", "cluster");
     assert!(admin.get("/console/").await.html.contains("nothing to report"));

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use ca::pki::{self, CertificateName, Chain, IssuerKey, IssuerKeyType, IssuerUrls, LeafRequest, Subject};
 use ca::{CaError, IssueError, RequestedKey, Serial};
-use crypto::Secret;
+use crypto::{Secret, SecretBytes};
 use kms::Algorithm;
 use kms::wrapping::{split_key_set, with_key_set};
 use state::rows::CertificateIssuerKey;
@@ -67,15 +67,27 @@ pub fn wrap(
     subject: &Subject,
     path_length: u8,
 ) -> Result<CertificateIssuerKey, Refusal> {
+    let cluster_key = keyring.cluster_key_of(ClusterKeys::of(state)?, state.key_set())?;
+    wrap_under(&cluster_key, state.key_set(), key, subject, path_length)
+}
+
+/// Like [`wrap`], under the cluster key (PKCS#8) of `key_set`, which need not be in the state yet.
+pub(super) fn wrap_under(
+    cluster_key: &SecretBytes,
+    key_set: u32,
+    key: &IssuerKey,
+    subject: &Subject,
+    path_length: u8,
+) -> Result<CertificateIssuerKey, Refusal> {
     let id = ca::spki_hash(key.spki_der());
-    let wrapping_key = wrapping_key(keyring, state, state.key_set())?;
+    let wrapping_key = wrapping_key(cluster_key);
     let salt = crypto::entropy::array();
     let wrapped = crypto::wrap::wrap(wrapping_key.expose(), salt, &associated_data(id), key.pkcs8().expose());
     Ok(CertificateIssuerKey {
         id,
         key_type: key.key_type(),
         spki: key.spki_der().to_vec(),
-        key_wrapped: with_key_set(state.key_set(), wrapped.map_err(internal)?),
+        key_wrapped: with_key_set(key_set, wrapped.map_err(internal)?),
         csr: key.certificate_request(subject, path_length).map_err(|error| match error {
             CaError::Unavailable(refusal) => refusal,
             error => internal(error),
@@ -94,7 +106,7 @@ pub fn load(keyring: &Keyring, state: &State, key: &CertificateIssuerKey) -> Res
         return Ok(keyring.hsm.key(label, key.key_type, key.spki.clone()));
     }
     let (key_set, wrapped) = split_key_set(&key.key_wrapped);
-    let wrapping_key = wrapping_key(keyring, state, key_set)?;
+    let wrapping_key = wrapping_key(&keyring.cluster_key_of(ClusterKeys::of(state)?, key_set)?);
     // The associated data authenticates that the public key belongs to the private key.
     let pkcs8 = crypto::wrap::unwrap(wrapping_key.expose(), &associated_data(ca::spki_hash(&key.spki)), wrapped);
     Ok(IssuerKey::from_authenticated(key.key_type, pkcs8.map_err(log_internal)?, key.spki.clone()))
@@ -205,8 +217,8 @@ fn build_certificate(
     })
 }
 
-fn wrapping_key(keyring: &Keyring, state: &State, key_set: u32) -> Result<Secret<32>, Refusal> {
-    Ok(key_sets::derive(&keyring.cluster_key_of(ClusterKeys::of(state)?, key_set)?, &[b"certificate issuer"]))
+fn wrapping_key(cluster_key: &SecretBytes) -> Secret<32> {
+    key_sets::derive(cluster_key, &[b"certificate issuer"])
 }
 
 fn associated_data(id: SpkiHash) -> Vec<u8> {

@@ -82,20 +82,23 @@ pub fn generate_replacement(keyring: &Keyring, state: &State, recovery: Revision
     let signer = P256Signer::generate();
     let old = keyring.cluster_key(root_epoch, &cluster.key_wrapped)?;
     let new = signer.to_pkcs8();
-    let wrapping_key = previous_key_wrapping_key(&new);
-    let previous_wrapped =
-        wrap::wrap(wrapping_key.expose(), entropy::array(), &associated_data(&cluster.spki), old.expose());
     Ok(KeyReplacement {
         recovery,
         root_epoch,
         cluster_spki: signer.spki_der(),
         cluster_key: ReplacedKey {
             wrapped: keyring.wrap_cluster_key(root_epoch, &new)?,
-            previous_wrapped: previous_wrapped.map_err(internal)?,
+            previous_wrapped: wrap_previous(&new, &cluster.spki, &old)?,
         },
         namespace_keys,
         api_root: api_root::generate_under(&new, key_set.saturating_add(1))?,
     })
+}
+
+/// Wraps the cluster key `previous`, whose public key is `spki`, under its successor. Both are PKCS#8.
+pub(super) fn wrap_previous(successor: &SecretBytes, spki: &[u8], previous: &SecretBytes) -> Result<Vec<u8>, Refusal> {
+    let wrapping_key = previous_key_wrapping_key(successor);
+    wrap::wrap(wrapping_key.expose(), entropy::array(), &associated_data(spki), previous.expose()).map_err(internal)
 }
 
 fn previous_key_wrapping_key(successor: &SecretBytes) -> Secret<32> {

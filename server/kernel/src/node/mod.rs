@@ -11,6 +11,7 @@ pub mod audit_signer;
 pub mod authn_failures;
 pub mod authority;
 pub mod connection_limits;
+pub mod copy;
 pub mod disks;
 pub mod drain;
 pub mod election_wait;

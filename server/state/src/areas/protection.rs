@@ -43,6 +43,13 @@ impl State {
         self.log_history_row().get(&()).cloned().unwrap_or_default()
     }
 
+    /// Returns the random ID that tells this generation from that of another restore of the same backup. The first
+    /// generation has none, nor has one that version 0.2.0 started.
+    #[must_use]
+    pub fn generation_id(&self) -> Option<u64> {
+        self.log_history_row().get(&()).and_then(|history| history.generation_id)
+    }
+
     /// Whether this state has every entry of the segment at `position`.
     #[must_use]
     pub fn descends_from(&self, position: LogPosition) -> bool {

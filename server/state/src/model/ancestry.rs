@@ -34,6 +34,8 @@ pub struct LogHistory {
     pub ancestry: Ancestry,
     /// The objects before this sequence number hold changes that a restore left out, so retention must keep them.
     pub first_own_sequence: u64,
+    /// See [`State::generation_id`](crate::State::generation_id).
+    pub generation_id: Option<u64>,
 }
 
 /// The object with which a restore or a recovery took over the backup log.

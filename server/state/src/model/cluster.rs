@@ -5,7 +5,7 @@ use types::{
     ClusterId, Generation, KeyId, Millis, NodeId, OperatorName, RequestId, Revision, SpkiHash, Time, TrustDomain,
 };
 
-use super::{ClockDisagreement, NodeInfo, QuarantineReason, SealProof};
+use super::{ClockDisagreement, NewCopy, NodeInfo, QuarantineReason, SealProof};
 use crate::limits::{
     AGENTS_LIMIT_DEFAULT, BINDINGS_LIMIT_DEFAULT, CLOCK_SKEW_MAX, ENTRIES_LIMIT_DEFAULT,
     NAMESPACE_BINDINGS_LIMIT_DEFAULT,
@@ -55,6 +55,9 @@ pub enum ClusterCommand {
     },
     /// Replaces the limits on agents, registration entries, role bindings and memory.
     SetLimits(ClusterLimits),
+    /// Turns a restored state into that of another cluster with the same data. `backup copy` applies it just before
+    /// [`Self::OpenGeneration`].
+    MakeCopy(Box<NewCopy>),
 }
 
 /// The parameters of [`ClusterCommand::Init`].

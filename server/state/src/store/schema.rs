@@ -291,6 +291,8 @@ tables! {
     78 svid_root_row: Table<(), crate::model::SvidRoot>, single(put_svid_root);
     /// Empty until the first restore, or the first cut of the backup log.
     79 log_history_row: Table<(), crate::model::LogHistory>, single(put_log_history);
+    /// The cluster that this one is a copy of. Empty unless it is a copy.
+    80 original_row: HotTable<(), types::ClusterId>, single(put_original);
 }
 
 const _: () = {

@@ -3,6 +3,7 @@
 //! Each round stores objects, then the manifest, and then commits the progress through Raft. Only that commit allows
 //! pruning, so after a crash at any step the next leader uploads the same records again.
 
+mod ownership;
 mod storage;
 
 use std::collections::BTreeMap;
@@ -160,6 +161,7 @@ impl Archiver {
             return Ok(None);
         }
         let storage = self.open_storage().await?;
+        self.check_ownership(&storage, state).await?;
         let chunk = self.read_object(log, start, end).await?;
         let signer = audit_signer::signer(&self.unsealed).map_err(|refusal| refusal.to_string())?;
         let cluster = self.unsealed.cluster;
@@ -173,7 +175,7 @@ impl Archiver {
             Ok((end, bytes))
         })
         .await?;
-        let name = format!("{}/{log}/{}", directory_name(cluster, state.generation()), object_name(start, end.size));
+        let name = format!("{}/{log}/{}", self.directory(state), object_name(start, end.size));
         storage.create(&name, bytes.into()).await?;
         Ok(Some(Upload { start, end }))
     }
@@ -217,7 +219,7 @@ impl Archiver {
         self.unsealed.confirm_leader_caught_up().await.map_err(|refusal| refusal.to_string())?;
         let signer = audit_signer::signer(&self.unsealed).map_err(|refusal| refusal.to_string())?;
         let note = signer.sign(&manifest.to_string());
-        let name = format!("{}/{MANIFEST_NAME}", directory_name(manifest.cluster, state.generation()));
+        let name = format!("{}/{MANIFEST_NAME}", self.directory(state));
         let storage = self.open_storage().await?;
         storage.replace(&name, note).await?;
         for Upload { start, end } in uploads {
@@ -263,6 +265,11 @@ impl Archiver {
             progress.archived = Some(last.end_frontier().head(log));
         }
         progress.archived
+    }
+
+    /// Returns the name of this generation's directory.
+    fn directory(&self, state: &State) -> String {
+        directory_name(self.unsealed.cluster, state.generation(), state.generation_id())
     }
 
     async fn open_storage(&mut self) -> Result<Storage, String> {

@@ -64,6 +64,28 @@ impl Storage {
         result.map(drop).map_err(|error| describe(&error))
     }
 
+    /// Reads a text object of at most `limit` bytes. Returns `None` if there is no such object.
+    pub(super) async fn read_text(&self, name: &str, limit: u64) -> Result<Option<String>, String> {
+        let path = Path::parse(name).map_err(|error| error.to_string())?;
+        let object = match self.store.get_opts(&path, GetOptions::default()).await {
+            Ok(object) if object.meta.size <= limit => object,
+            // Without permission to list the bucket, S3 denies access to a missing object.
+            Ok(_) | Err(object_store::Error::NotFound { .. } | object_store::Error::PermissionDenied { .. }) => {
+                return Ok(None);
+            }
+            Err(error) => return Err(describe(&error)),
+        };
+        let bytes = object.bytes().await.map_err(|error| describe(&error))?;
+        Ok(String::from_utf8(bytes.to_vec()).ok())
+    }
+
+    /// Returns the names of the directories at the top of the archive.
+    pub(super) async fn directories(&self) -> Result<Vec<String>, String> {
+        self.check_root().await?;
+        let listing = self.store.list_with_delimiter(None).await.map_err(|error| describe(&error))?;
+        Ok(listing.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
+    }
+
     /// Fails if the root directory is gone. A write would create it again, on the local disk if a share was unmounted.
     async fn check_root(&self) -> Result<(), String> {
         let Some(root) = self.root.clone() else { return Ok(()) };

@@ -249,6 +249,16 @@ async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
         );
         return Err(Failure::new(Exit::Usage, message));
     }
+    // A cached trust document shows that the saved cluster is not a typing error.
+    let has_reached =
+        |profile: &Profile| credentials_dir.trust_cache().load(profile.cluster_key_hash).is_ok_and(|it| it.is_some());
+    let saved = credentials_dir.profile().ok().flatten();
+    if let Some(other) = saved.filter(|profile| profile.cluster_id != args.cluster && has_reached(profile)) {
+        let message = format!("`{}` is in use for cluster {}", credentials_dir.path().display(), other.cluster_id);
+        return Err(Failure::new(Exit::Conflict, message).hint(
+            "to use the key with both clusters, run `chancery context copy NAME` with `--addr` and `--cluster-key`",
+        ));
+    }
     let endpoints = context.addresses().to_vec();
     let cluster_id = args.cluster;
     let cluster_key_hash = context

@@ -265,6 +265,16 @@ impl Cluster {
         (NodeSlot(node, dir), config)
     }
 
+    /// Like [`Self::reserve_slot`], for a node that has this cluster's audit archive, sinks and event streams.
+    pub(crate) fn reserve_similar_slot(&self, backup: BackupSettings) -> (NodeSlot, Config) {
+        let (mut slot, _) = Self::reserve_slot(backup);
+        slot.0.archive.clone_from(&self.nodes[0].archive);
+        slot.0.sinks.clone_from(&self.nodes[0].sinks);
+        slot.0.signals.clone_from(&self.nodes[0].signals);
+        let config = slot.0.config();
+        (slot, config)
+    }
+
     /// Starts the node that was restored into the slot, as a cluster with the same operator and pinned key as this one.
     pub(crate) fn start_restored(&self, NodeSlot(mut node, dir): NodeSlot) -> Self {
         node.start(None);

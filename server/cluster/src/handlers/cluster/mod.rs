@@ -214,6 +214,7 @@ impl Query<ClusterFeature> for wire::WhoAmIRequest {
             credential: authentication.kind.as_str().to_owned(),
             is_token: authentication.is_token,
             mfa: authentication.mfa,
+            is_copy: state.original().is_some(),
             current_time: time::timestamp(context.unsealed.now()),
         };
         Ok((response, Detail::new()))
@@ -267,7 +268,12 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             let hello = probe.hello.as_ref().filter(|hello| !hello.hsm_problem.is_empty())?;
             Some(format!("{} {}", probe.id, hello.hsm_problem))
         }));
+        let original = context.state.original();
+        if original.is_some() {
+            warnings.extend(crate::backup::copy::unused_settings(&context.node.config));
+        }
         let response = wire::ClusterStatus {
+            original_cluster_id: original.map(types::ClusterId::to_hex).unwrap_or_default(),
             cluster_id: context.unsealed.cluster.to_hex(),
             trust_domain: row.map(|row| row.trust_domain.to_string()).unwrap_or_default(),
             nodes,

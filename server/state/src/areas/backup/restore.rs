@@ -15,7 +15,9 @@ use crate::areas::keys::destruction;
 use crate::areas::protection;
 use crate::areas::seal::{peer_unseal, root_keys};
 use crate::limits::NODE_ID_STEP;
-use crate::model::{ActivityCoverage, CloseCause, Cluster, NewGeneration, Node, Quarantine, QuarantineReason, Reply};
+use crate::model::{
+    ActivityCoverage, CloseCause, Cluster, LogHistory, NewGeneration, Node, Quarantine, QuarantineReason, Reply,
+};
 
 /// Starts a new generation, as the first log entry after the backup. Removes the lost generation's nodes and join
 /// tokens, and deactivates its authorities. Skips the node IDs and key version numbers that the lost generation may
@@ -53,6 +55,10 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     audit_logs::close_all(ctx, audit_copies, cause);
     remove_all_nodes(ctx);
     protection::reset(ctx, *marker);
+    // The first node's key is new and random, even if there is no marker.
+    let generation_id = info.spki.0.first_chunk().copied().map(u64::from_be_bytes);
+    let history = ctx.state.log_history();
+    ctx.state.put_log_history(LogHistory { generation_id, ..history });
     ctx.state.put_activity_coverage(ActivityCoverage { since: ctx.now });
     let reason_to_deactivate = if *compromised { DeactivationReason::Compromised } else { DeactivationReason::Lost };
     authorities::deactivate(ctx, |_| true, reason_to_deactivate)?;

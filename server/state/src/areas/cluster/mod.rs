@@ -10,7 +10,7 @@ mod upgrade;
 
 use types::Action;
 
-use super::backup::restore;
+use super::backup::{copy, restore};
 use super::context::{ApplyContext, HandlerResult};
 use super::description::{Actor, Description, Impact, Target};
 use crate::model::ClusterCommand;
@@ -24,6 +24,9 @@ pub(crate) fn describe(command: &ClusterCommand) -> Description<'_> {
         }
         // Needs no fence, because no node of the new generation is running yet.
         ClusterCommand::OpenGeneration(_) => (Action::OpenGeneration, Target::cluster(), Actor::LocalAdmin),
+        ClusterCommand::MakeCopy(new) => {
+            (Action::OpenGeneration, Target::named(format!("clusters/{}", new.cluster)), Actor::LocalAdmin)
+        }
         ClusterCommand::RaiseVersion { .. } => (Action::UpgradeCluster, version(), Actor::Caller),
         // Lease and time changes need no fence (a wait until no node serves the old state). Other fences already allow
         // for the longer lease duration, whatever the clocks show.
@@ -42,6 +45,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ClusterCommand) -> Han
     match command {
         ClusterCommand::Init(new) => bootstrap::init(ctx, new),
         ClusterCommand::OpenGeneration(new) => restore::open_generation(ctx, new),
+        ClusterCommand::MakeCopy(new) => copy::make_copy(ctx, new),
         ClusterCommand::RaiseVersion { version } => upgrade::raise_version(ctx, *version),
         ClusterCommand::SetLease { duration } => lease::set_lease(ctx, *duration),
         ClusterCommand::SettleLease { revision } => lease::settle_lease(ctx, *revision),

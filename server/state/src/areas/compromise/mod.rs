@@ -273,13 +273,14 @@ fn finish(ctx: &mut ApplyContext<'_>, force: bool) -> HandlerResult {
 }
 
 /// Deletes all join tokens and revokes all other tokens and AWS credentials. Returns the number of tokens.
-fn end_tokens(ctx: &mut ApplyContext<'_>) -> u64 {
+pub(crate) fn end_tokens(ctx: &mut ApplyContext<'_>) -> u64 {
     let removed = join_tokens::remove_where(ctx, |_| true);
     aws_sessions::revoke_all(ctx);
     access_tokens::revoke_where(ctx, |_, _| true).saturating_add(removed)
 }
 
-fn delete_acme_keys(ctx: &mut ApplyContext<'_>) -> u64 {
+/// Deletes all ACME keys, and returns their number.
+pub(crate) fn delete_acme_keys(ctx: &mut ApplyContext<'_>) -> u64 {
     let keys: Vec<_> = ctx.state.acme_key_table().iter().map(|(key, _)| key.clone()).collect();
     for key in &keys {
         ctx.state.remove_acme_key(key);

@@ -190,6 +190,33 @@ pub(crate) fn add_version(
     Ok(Reply::Version(number))
 }
 
+/// Replaces all versions of an issuer with one active version, in a copy of the cluster. Also removes the issuer's URL,
+/// at which the original serves its CRLs.
+pub(crate) fn replace_versions(
+    ctx: &mut ApplyContext<'_>,
+    name: &CertificateIssuerName,
+    key: &CertificateIssuerKey,
+    chain: &Chain,
+) {
+    let Some(mut row) = ctx.state.certificate_issuer(name).cloned() else { return };
+    let number = row.versions.last_key_value().map_or(1, |(last, _)| last.saturating_add(1));
+    for version in row.versions.values() {
+        ctx.state.remove_imported_revocations(&version.key.id);
+    }
+    let version = CertificateIssuerVersion {
+        key: key.clone(),
+        state: CertificateIssuerState::Active,
+        chain: Some(chain.clone()),
+        created: ctx.leader_time,
+        revocation_count: 0,
+        last_revoked: None,
+    };
+    row.versions = BTreeMap::from([(number, version)]);
+    row.settings.url = None;
+    row.revision = ctx.revision;
+    ctx.state.put_certificate_issuer(name.clone(), row);
+}
+
 /// Checks the label of a new key. Its prefix keeps admins from using the keys of the token's other applications.
 fn check_hsm_key(state: &State, row: &CertificateIssuer, key: &CertificateIssuerKey) -> Result<(), Refusal> {
     let mut versions = state.certificate_issuers().flat_map(|(_, issuer)| issuer.versions.values());

@@ -49,7 +49,7 @@ macro_rules! unchanged {
 
 // These have no time.
 unchanged!(ApprovalRules, CheckStatus, Creators, GenerationHistory, Principal, Protection, Revision, Settings);
-unchanged!(UnprotectedMaterial, crate::model::ApprovalStep, crate::model::LogHistory, u32);
+unchanged!(UnprotectedMaterial, crate::model::ApprovalStep, crate::model::LogHistory, types::ClusterId, u32);
 // The clock and the idempotency table have their own rules, and an API root has only the times of its certificate.
 unchanged!(Report, IdempotencyRecord, Horizon, ApiTls);
 // Another CA chose these times.

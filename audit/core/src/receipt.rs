@@ -31,10 +31,25 @@ pub struct Receipt {
     pub protected: bool,
     /// When each node reported that it had erased the key from its disk. `None` if the node was removed before that.
     pub nodes: Vec<(NodeId, Option<Time>)>,
+    /// Whether the backup destination still holds the key. `None` if the cluster has no destination.
+    pub destination: Option<DestinationCopies>,
     /// Whether `backups` has every backup with the key that the cluster has recorded.
     pub backups_complete: bool,
     /// The recorded backups that contain the key, newest first.
     pub backups: Vec<KnownBackup>,
+}
+
+/// What is known about the copies of a destroyed key in the backup destination.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DestinationCopies {
+    /// The node could not read the destination, or has found no backup there yet.
+    Unknown,
+    /// Retention is due to delete them by this cluster time.
+    Due(Time),
+    /// No date can be given: retention fails or is late, or the key may be in an object that only an admin deletes.
+    Held,
+    /// The destination listed no backup or segment that can hold the key.
+    Deleted,
 }
 
 /// A point in the cluster's history.
@@ -121,6 +136,7 @@ impl Receipt {
             issued: Time(field("issued")?.parse().ok()?),
             protected: field("protected")? == "yes",
             nodes: std::iter::from_fn(|| field("node")).map(parse_node).collect::<Option<_>>()?,
+            destination: field("destination").and_then(DestinationCopies::parse),
             backups_complete: field("backup-records")? == "complete",
             backups: std::iter::from_fn(|| field("backup")).map(KnownBackup::parse).collect::<Option<_>>()?,
         })
@@ -143,6 +159,17 @@ impl SaltedId {
     fn parse(text: &str) -> Option<Self> {
         let (salt, hash) = text.split_once(' ')?;
         Some(Self { salt: hex::decode(salt).ok()?.try_into().ok()?, hash: hex::decode(hash).ok()?.try_into().ok()? })
+    }
+}
+
+impl DestinationCopies {
+    fn parse(text: &str) -> Option<Self> {
+        match text {
+            "unknown" => Some(Self::Unknown),
+            "held" => Some(Self::Held),
+            "deleted" => Some(Self::Deleted),
+            _ => Some(Self::Due(Time(text.strip_prefix("due ")?.parse().ok()?))),
+        }
     }
 }
 
@@ -173,6 +200,13 @@ impl std::fmt::Display for Receipt {
                 Some(time) => writeln!(f, "node {} erased {}", node.0, time.0)?,
                 None => writeln!(f, "node {} removed", node.0)?,
             }
+        }
+        match self.destination {
+            None => {}
+            Some(DestinationCopies::Unknown) => writeln!(f, "destination unknown")?,
+            Some(DestinationCopies::Due(time)) => writeln!(f, "destination due {}", time.0)?,
+            Some(DestinationCopies::Held) => writeln!(f, "destination held")?,
+            Some(DestinationCopies::Deleted) => writeln!(f, "destination deleted")?,
         }
         writeln!(f, "backup-records {}", if self.backups_complete { "complete" } else { "incomplete" })?;
         self.backups.iter().try_for_each(|backup| writeln!(f, "backup {} {}", backup.node.0, backup.position))
@@ -209,6 +243,7 @@ issued 1795358002000
 protected yes
 node 1 erased 1795358001000
 node 2 removed
+destination due 1796006000000
 backup-records complete
 backup 1 1 512 1795200000000
 ";
@@ -224,7 +259,13 @@ backup 1 1 512 1795200000000
         assert_eq!((receipt.erased.index, receipt.backups[0].position.index), (977, 512));
         let id = receipt.subject_id.expect("has an ID");
         assert!(id.matches("alice@example.org") && !id.matches("Alice@example.org"));
-        let other = Receipt { subject_id: None, protected: false, backups_complete: false, ..receipt };
+        assert_eq!(receipt.destination, Some(DestinationCopies::Due(Time(1_796_006_000_000))));
+        for copies in [DestinationCopies::Unknown, DestinationCopies::Held, DestinationCopies::Deleted] {
+            let other = Receipt { destination: Some(copies), ..receipt.clone() };
+            assert_eq!(Receipt::parse(&other.to_string()), Ok(other));
+        }
+        let other =
+            Receipt { subject_id: None, destination: None, protected: false, backups_complete: false, ..receipt };
         assert_eq!(Receipt::parse(&other.to_string()), Ok(other));
     }
 
@@ -235,6 +276,7 @@ backup 1 1 512 1795200000000
             TEXT.replace(" 977 ", " 0977 "),
             TEXT.replace("protected yes", "protected maybe"),
             TEXT.replace("removed", "pending"),
+            TEXT.replace("destination due", "destination deleted"),
             TEXT.replace("subject-id 20", "subject-id "),
             format!("{TEXT}note hello\n"),
             TEXT.trim_end().to_owned(),

@@ -3,13 +3,16 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use cli_common::output::{counted, with_fields};
+use cli_common::input::values::parse_duration;
+use cli_common::output::{counted, printable, with_fields};
 use cli_common::{Context, Exit, Failure};
 use serde_json::json;
 use server::backup::{DrillOptions, DrillReport, drill};
 use server::config::{BackupConfig, Config};
+use types::Millis;
 
 use super::files::DecryptionArgs;
+use super::freshness;
 use super::signer::SignerArgs;
 use crate::shared::backups::{backup_failure, run_blocking};
 use crate::shared::node_args::user_config_file;
@@ -24,6 +27,9 @@ pub(crate) struct DrillArgs {
     /// A node's configuration file (TOML) [default: the one that `chancery init` wrote]
     #[arg(long, value_name = "FILE", conflicts_with = "backup")]
     config: Option<PathBuf>,
+    /// Accept a log that no cluster writes to, if its last entry is at most this old by this machine's clock
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    max_age: Option<Millis>,
     #[command(flatten)]
     decryption: DecryptionArgs,
     #[command(flatten)]
@@ -39,8 +45,16 @@ pub(super) async fn run(args: DrillArgs, context: &Context) -> Result<(), Failur
         pinned: args.signer.pinned_keys(context)?,
         identities: args.decryption.require_identities().await?,
     };
-    let DrillReport { verified, replay, versions, subjects, issuer_keys } =
-        run_blocking(move || drill(&options).map_err(backup_failure)).await?;
+    let max_age = args.max_age;
+    let (report, recency) = run_blocking(move || {
+        let report = drill(&options).map_err(backup_failure)?;
+        // An incomplete log fails the drill in any case.
+        let recency = report.replay.quarantine.is_none().then(|| freshness::check(&options, &report, max_age));
+        Ok((report, recency.transpose()))
+    })
+    .await?;
+    let DrillReport { verified, replay, versions, subjects, issuer_keys, abandoned_backups } = report;
+    let is_recent = matches!(recency, Ok(Some(_)));
     let cluster_id = &verified.inspected.manifest.cluster_id;
     let view = ReplayView::new(&replay);
     let mut lines = vec![format!(
@@ -51,14 +65,23 @@ pub(super) async fn run(args: DrillArgs, context: &Context) -> Result<(), Failur
         counted(issuer_keys, "issuer key")
     )];
     lines.extend(view.lines());
-    lines.extend(view.complete.then(|| "the backup log is complete".to_owned()));
+    lines.extend(abandoned_backups.iter().map(|name| {
+        printable(&format!(
+            "`{name}` belongs to a history that a restore abandoned, and may have keys that this one lacks"
+        ))
+    }));
+    lines.extend(recency.as_ref().ok().cloned().flatten());
+    lines.extend(is_recent.then(|| "the backup log is complete".to_owned()));
     let counts = json!({
         "cluster_id": cluster_id,
+        "recent": is_recent,
+        "abandoned_backups": abandoned_backups,
         "versions_unwrapped": versions,
         "subject_keys_unwrapped": subjects,
         "issuer_keys_unwrapped": issuer_keys,
     });
     context.print_as(&with_fields(counts, json!(view)), &lines.join("\n"))?;
+    recency?;
     if view.complete && replay.rejected.is_empty() {
         return Ok(());
     }

@@ -3,6 +3,7 @@
 mod copy_view;
 mod drill;
 mod files;
+mod freshness;
 mod restore;
 mod signer;
 mod views;
@@ -75,7 +76,7 @@ pub(crate) enum BackupCommand {
     /// Restore the newest state in memory, and check that every key version unwraps
     ///
     /// Only reads the destination, so the cluster can keep running. Exits with 7 if a backup or the log is damaged or
-    /// incomplete.
+    /// incomplete, or if this may be an old copy: without --max-age, the cluster must add to the log within 45 s.
     Drill(DrillArgs),
 }
 

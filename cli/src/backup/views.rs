@@ -171,7 +171,11 @@ impl Show for ListView {
 fn format_schedule(page: &ListBackupsResponse) -> String {
     match page.directory.as_str() {
         "" => format!("{} has no backup destination", NodeName(page.node)),
-        dir => format!("every {} to {dir}, keeps {}", table_duration(page.interval.as_ref()), page.retain_count),
+        dir => format!(
+            "every {} to {dir}, kept for {}",
+            table_duration(page.interval.as_ref()),
+            table_duration(page.retention.as_ref())
+        ),
     }
 }
 

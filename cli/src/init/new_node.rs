@@ -333,7 +333,7 @@ console.listen = "{console}"
 
 backup.recipients = ["{recipient}"]
 backup.dir = {backups}
-backup.keep = 28
+backup.retention = "7d"
 "#
         )
     }

@@ -34,7 +34,8 @@ backup:
   # The site that holds the destination. By default, Amazon S3 is in none, and any other destination is in each node's.
   site: ""
   every: 6h
-  keep: 28
+  # How far back a restore can go.
+  retention: 7d
 
 # For backups in S3. Credentials come from the service account, `nodes.env` or `nodes.envFrom`.
 s3:

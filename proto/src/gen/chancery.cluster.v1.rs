@@ -358,9 +358,6 @@ pub struct ListBackupsResponse {
     /// Interval between scheduled backups. Unset if the node has no destination.
     #[prost(message, optional, tag = "3")]
     pub interval: ::core::option::Option<::prost_types::Duration>,
-    /// Number of scheduled backups that the cluster retains.
-    #[prost(uint32, tag = "4")]
-    pub retain_count: u32,
     /// The age public keys (`age1...`) to which the node encrypts backups.
     #[prost(string, repeated, tag = "5")]
     pub recipients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -370,6 +367,9 @@ pub struct ListBackupsResponse {
     /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
     #[prost(string, tag = "7")]
     pub next_page_token: ::prost::alloc::string::String,
+    /// How far back a restore can go. Unset if the node has no destination.
+    #[prost(message, optional, tag = "8")]
+    pub retention: ::core::option::Option<::prost_types::Duration>,
 }
 /// A backup file, described by its manifest.
 #[derive(Debug)]

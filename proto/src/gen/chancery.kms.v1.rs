@@ -230,9 +230,7 @@ pub struct RotationForecast {
 }
 /// Tracks the erasure of destroyed key material from the nodes' disks (docs/spec/destroy.md). Nodes stop using the
 /// material when it is destroyed, but encrypted copies remain in their Raft logs and snapshots until erased.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DestructionReceipt {
     /// Numbers of the destroyed versions.
     #[prost(uint32, repeated, tag = "1")]
@@ -259,6 +257,14 @@ pub struct DestructionReceipt {
     /// earlier one. Any of the backup's recipients can decrypt it.
     #[prost(uint32, tag = "8")]
     pub root_epoch: u32,
+    /// Whether the backup destination still holds the material, as of the responding node's last reading of it. Copies
+    /// of backups elsewhere are not covered.
+    #[prost(enumeration = "DestinationState", tag = "9")]
+    pub destination_state: i32,
+    /// Time by which retention is due to delete the material from the backup destination, if the cluster keeps running.
+    /// Set only with `DESTINATION_STATE_DUE`.
+    #[prost(message, optional, tag = "10")]
+    pub destination_due_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// The erasure status of one node.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
@@ -1495,6 +1501,47 @@ impl RotationCause {
             "ROTATION_CAUSE_SCHEDULE" => Some(Self::Schedule),
             "ROTATION_CAUSE_COUNT" => Some(Self::Count),
             "ROTATION_CAUSE_COMPROMISE" => Some(Self::Compromise),
+            _ => None,
+        }
+    }
+}
+/// Whether the backup destination holds destroyed key material.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DestinationState {
+    /// The cluster has no destination, or this is the response to a change.
+    Unspecified = 0,
+    /// The node could not read the destination, or has found no backup there yet.
+    Unknown = 1,
+    /// Retention is due to delete the material.
+    Due = 2,
+    /// No date can be given: retention fails or is late, or the material may be in a backup that only an admin deletes.
+    Held = 3,
+    /// The destination lists no backup or segment that can hold the material.
+    Deleted = 4,
+}
+impl DestinationState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DESTINATION_STATE_UNSPECIFIED",
+            Self::Unknown => "DESTINATION_STATE_UNKNOWN",
+            Self::Due => "DESTINATION_STATE_DUE",
+            Self::Held => "DESTINATION_STATE_HELD",
+            Self::Deleted => "DESTINATION_STATE_DELETED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DESTINATION_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "DESTINATION_STATE_UNKNOWN" => Some(Self::Unknown),
+            "DESTINATION_STATE_DUE" => Some(Self::Due),
+            "DESTINATION_STATE_HELD" => Some(Self::Held),
+            "DESTINATION_STATE_DELETED" => Some(Self::Deleted),
             _ => None,
         }
     }

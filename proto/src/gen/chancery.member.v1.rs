@@ -99,6 +99,24 @@ pub struct HelloResponse {
     /// Whether the node is expected to be ready soon, as in `NodeStatus.starting`.
     #[prost(bool, tag = "22")]
     pub starting: bool,
+    /// A hash of the recipients to which the node encrypts backups. Empty if it has no destination.
+    #[prost(bytes = "vec", tag = "23")]
+    pub backup_recipients_sha256: ::prost::alloc::vec::Vec<u8>,
+    /// Set on the leader, once it has checked the contents of the backup destination.
+    #[prost(message, optional, tag = "24")]
+    pub backup_check: ::core::option::Option<BackupCheck>,
+}
+/// What the leader found in the backup destination.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct BackupCheck {
+    /// Why the newest backup and the log after it are not known to restore the cluster. Empty if they verify.
+    #[prost(string, tag = "1")]
+    pub problem: ::prost::alloc::string::String,
+    /// Human-readable descriptions of failed writes and deletions, and of objects that need an admin.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A node whose identity is claimed by more than one process.
 #[derive(Debug)]

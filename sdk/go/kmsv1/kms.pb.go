@@ -700,6 +700,67 @@ func (RotationCause) EnumDescriptor() ([]byte, []int) {
 	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{7}
 }
 
+// Whether the backup destination holds destroyed key material.
+type DestinationState int32
+
+const (
+	// The cluster has no destination, or this is the response to a change.
+	DestinationState_DESTINATION_STATE_UNSPECIFIED DestinationState = 0
+	// The node could not read the destination, or has found no backup there yet.
+	DestinationState_DESTINATION_STATE_UNKNOWN DestinationState = 1
+	// Retention is due to delete the material.
+	DestinationState_DESTINATION_STATE_DUE DestinationState = 2
+	// No date can be given: retention fails or is late, or the material may be in a backup that only an admin deletes.
+	DestinationState_DESTINATION_STATE_HELD DestinationState = 3
+	// The destination lists no backup or segment that can hold the material.
+	DestinationState_DESTINATION_STATE_DELETED DestinationState = 4
+)
+
+// Enum value maps for DestinationState.
+var (
+	DestinationState_name = map[int32]string{
+		0: "DESTINATION_STATE_UNSPECIFIED",
+		1: "DESTINATION_STATE_UNKNOWN",
+		2: "DESTINATION_STATE_DUE",
+		3: "DESTINATION_STATE_HELD",
+		4: "DESTINATION_STATE_DELETED",
+	}
+	DestinationState_value = map[string]int32{
+		"DESTINATION_STATE_UNSPECIFIED": 0,
+		"DESTINATION_STATE_UNKNOWN":     1,
+		"DESTINATION_STATE_DUE":         2,
+		"DESTINATION_STATE_HELD":        3,
+		"DESTINATION_STATE_DELETED":     4,
+	}
+)
+
+func (x DestinationState) Enum() *DestinationState {
+	p := new(DestinationState)
+	*p = x
+	return p
+}
+
+func (x DestinationState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DestinationState) Descriptor() protoreflect.EnumDescriptor {
+	return file_chancery_kms_v1_kms_proto_enumTypes[8].Descriptor()
+}
+
+func (DestinationState) Type() protoreflect.EnumType {
+	return &file_chancery_kms_v1_kms_proto_enumTypes[8]
+}
+
+func (x DestinationState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DestinationState.Descriptor instead.
+func (DestinationState) EnumDescriptor() ([]byte, []int) {
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{8}
+}
+
 // Whether a node has erased destroyed key material from its disk.
 type ErasureState int32
 
@@ -741,11 +802,11 @@ func (x ErasureState) String() string {
 }
 
 func (ErasureState) Descriptor() protoreflect.EnumDescriptor {
-	return file_chancery_kms_v1_kms_proto_enumTypes[8].Descriptor()
+	return file_chancery_kms_v1_kms_proto_enumTypes[9].Descriptor()
 }
 
 func (ErasureState) Type() protoreflect.EnumType {
-	return &file_chancery_kms_v1_kms_proto_enumTypes[8]
+	return &file_chancery_kms_v1_kms_proto_enumTypes[9]
 }
 
 func (x ErasureState) Number() protoreflect.EnumNumber {
@@ -754,7 +815,7 @@ func (x ErasureState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ErasureState.Descriptor instead.
 func (ErasureState) EnumDescriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{8}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{9}
 }
 
 // A named cryptographic key with one or more versions.
@@ -1592,9 +1653,15 @@ type DestructionReceipt struct {
 	BackupCutoffTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=backup_cutoff_time,json=backupCutoffTime,proto3" json:"backup_cutoff_time,omitempty"`
 	// Root key epoch at the destruction. In such a backup, the material is protected by a root key of this epoch or an
 	// earlier one. Any of the backup's recipients can decrypt it.
-	RootEpoch     uint32 `protobuf:"varint,8,opt,name=root_epoch,json=rootEpoch,proto3" json:"root_epoch,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RootEpoch uint32 `protobuf:"varint,8,opt,name=root_epoch,json=rootEpoch,proto3" json:"root_epoch,omitempty"`
+	// Whether the backup destination still holds the material, as of the responding node's last reading of it. Copies
+	// of backups elsewhere are not covered.
+	DestinationState DestinationState `protobuf:"varint,9,opt,name=destination_state,json=destinationState,proto3,enum=chancery.kms.v1.DestinationState" json:"destination_state,omitempty"`
+	// Time by which retention is due to delete the material from the backup destination, if the cluster keeps running.
+	// Set only with `DESTINATION_STATE_DUE`.
+	DestinationDueTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=destination_due_time,json=destinationDueTime,proto3" json:"destination_due_time,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *DestructionReceipt) Reset() {
@@ -1681,6 +1748,20 @@ func (x *DestructionReceipt) GetRootEpoch() uint32 {
 		return x.RootEpoch
 	}
 	return 0
+}
+
+func (x *DestructionReceipt) GetDestinationState() DestinationState {
+	if x != nil {
+		return x.DestinationState
+	}
+	return DestinationState_DESTINATION_STATE_UNSPECIFIED
+}
+
+func (x *DestructionReceipt) GetDestinationDueTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.DestinationDueTime
+	}
+	return nil
 }
 
 // The erasure status of one node.
@@ -4493,7 +4574,7 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x124\n" +
 	"\x05cause\x18\x02 \x01(\x0e2\x1e.chancery.kms.v1.RotationCauseR\x05cause\x12\x1c\n" +
 	"\testimated\x18\x03 \x01(\bR\testimated\x12%\n" +
-	"\x0eblocked_reason\x18\x04 \x01(\tR\rblockedReason\"\xfc\x02\n" +
+	"\x0eblocked_reason\x18\x04 \x01(\tR\rblockedReason\"\x9a\x04\n" +
 	"\x12DestructionReceipt\x12\x1a\n" +
 	"\bversions\x18\x01 \x03(\rR\bversions\x12=\n" +
 	"\fdestroy_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vdestroyTime\x12\x14\n" +
@@ -4503,7 +4584,10 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x06erased\x18\x06 \x01(\bR\x06erased\x12H\n" +
 	"\x12backup_cutoff_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x10backupCutoffTime\x12\x1d\n" +
 	"\n" +
-	"root_epoch\x18\b \x01(\rR\trootEpoch\"\xa7\x01\n" +
+	"root_epoch\x18\b \x01(\rR\trootEpoch\x12N\n" +
+	"\x11destination_state\x18\t \x01(\x0e2!.chancery.kms.v1.DestinationStateR\x10destinationState\x12L\n" +
+	"\x14destination_due_time\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x12destinationDueTime\"\xa7\x01\n" +
 	"\vNodeErasure\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x123\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1d.chancery.kms.v1.ErasureStateR\x05state\x12\x14\n" +
@@ -4848,7 +4932,13 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x17ROTATION_CAUSE_OPERATOR\x10\x02\x12\x1b\n" +
 	"\x17ROTATION_CAUSE_SCHEDULE\x10\x03\x12\x18\n" +
 	"\x14ROTATION_CAUSE_COUNT\x10\x04\x12\x1d\n" +
-	"\x19ROTATION_CAUSE_COMPROMISE\x10\x05*}\n" +
+	"\x19ROTATION_CAUSE_COMPROMISE\x10\x05*\xaa\x01\n" +
+	"\x10DestinationState\x12!\n" +
+	"\x1dDESTINATION_STATE_UNSPECIFIED\x10\x00\x12\x1d\n" +
+	"\x19DESTINATION_STATE_UNKNOWN\x10\x01\x12\x19\n" +
+	"\x15DESTINATION_STATE_DUE\x10\x02\x12\x1a\n" +
+	"\x16DESTINATION_STATE_HELD\x10\x03\x12\x1d\n" +
+	"\x19DESTINATION_STATE_DELETED\x10\x04*}\n" +
 	"\fErasureState\x12\x1d\n" +
 	"\x19ERASURE_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERASURE_STATE_ERASED\x10\x01\x12\x19\n" +
@@ -4892,7 +4982,7 @@ func file_chancery_kms_v1_kms_proto_rawDescGZIP() []byte {
 	return file_chancery_kms_v1_kms_proto_rawDescData
 }
 
-var file_chancery_kms_v1_kms_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
+var file_chancery_kms_v1_kms_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
 var file_chancery_kms_v1_kms_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_chancery_kms_v1_kms_proto_goTypes = []any{
 	(Algorithm)(0),                    // 0: chancery.kms.v1.Algorithm
@@ -4903,178 +4993,181 @@ var file_chancery_kms_v1_kms_proto_goTypes = []any{
 	(KeyFormat)(0),                    // 5: chancery.kms.v1.KeyFormat
 	(VersionState)(0),                 // 6: chancery.kms.v1.VersionState
 	(RotationCause)(0),                // 7: chancery.kms.v1.RotationCause
-	(ErasureState)(0),                 // 8: chancery.kms.v1.ErasureState
-	(*Key)(nil),                       // 9: chancery.kms.v1.Key
-	(*KmipObject)(nil),                // 10: chancery.kms.v1.KmipObject
-	(*Budget)(nil),                    // 11: chancery.kms.v1.Budget
-	(*MaskingSettings)(nil),           // 12: chancery.kms.v1.MaskingSettings
-	(*UsageLimits)(nil),               // 13: chancery.kms.v1.UsageLimits
-	(*Usage)(nil),                     // 14: chancery.kms.v1.Usage
-	(*RotationForecast)(nil),          // 15: chancery.kms.v1.RotationForecast
-	(*DestructionReceipt)(nil),        // 16: chancery.kms.v1.DestructionReceipt
-	(*NodeErasure)(nil),               // 17: chancery.kms.v1.NodeErasure
-	(*KeyVersion)(nil),                // 18: chancery.kms.v1.KeyVersion
-	(*VersionActivity)(nil),           // 19: chancery.kms.v1.VersionActivity
-	(*CreateKeyRequest)(nil),          // 20: chancery.kms.v1.CreateKeyRequest
-	(*WrappedKey)(nil),                // 21: chancery.kms.v1.WrappedKey
-	(*ImportKeyRequest)(nil),          // 22: chancery.kms.v1.ImportKeyRequest
-	(*ImportKeyVersionRequest)(nil),   // 23: chancery.kms.v1.ImportKeyVersionRequest
-	(*ExportKeyVersionRequest)(nil),   // 24: chancery.kms.v1.ExportKeyVersionRequest
-	(*ExportKeyVersionResponse)(nil),  // 25: chancery.kms.v1.ExportKeyVersionResponse
-	(*ListKeysRequest)(nil),           // 26: chancery.kms.v1.ListKeysRequest
-	(*ListKeysResponse)(nil),          // 27: chancery.kms.v1.ListKeysResponse
-	(*GetKeyRequest)(nil),             // 28: chancery.kms.v1.GetKeyRequest
-	(*ListKeyVersionsRequest)(nil),    // 29: chancery.kms.v1.ListKeyVersionsRequest
-	(*ListKeyVersionsResponse)(nil),   // 30: chancery.kms.v1.ListKeyVersionsResponse
-	(*UpdateKeyRequest)(nil),          // 31: chancery.kms.v1.UpdateKeyRequest
-	(*RotateKeyRequest)(nil),          // 32: chancery.kms.v1.RotateKeyRequest
-	(*ActivateKeyVersionRequest)(nil), // 33: chancery.kms.v1.ActivateKeyVersionRequest
-	(*RestoreKeyRequest)(nil),         // 34: chancery.kms.v1.RestoreKeyRequest
-	(*EnableKeyRequest)(nil),          // 35: chancery.kms.v1.EnableKeyRequest
-	(*DisableKeyRequest)(nil),         // 36: chancery.kms.v1.DisableKeyRequest
-	(*DestroyKeyRequest)(nil),         // 37: chancery.kms.v1.DestroyKeyRequest
-	(*GetPublicKeyRequest)(nil),       // 38: chancery.kms.v1.GetPublicKeyRequest
-	(*PublicKey)(nil),                 // 39: chancery.kms.v1.PublicKey
-	(*Alias)(nil),                     // 40: chancery.kms.v1.Alias
-	(*CreateAliasRequest)(nil),        // 41: chancery.kms.v1.CreateAliasRequest
-	(*UpdateAliasRequest)(nil),        // 42: chancery.kms.v1.UpdateAliasRequest
-	(*DeleteAliasRequest)(nil),        // 43: chancery.kms.v1.DeleteAliasRequest
-	(*DeleteAliasResponse)(nil),       // 44: chancery.kms.v1.DeleteAliasResponse
-	(*GetAliasRequest)(nil),           // 45: chancery.kms.v1.GetAliasRequest
-	(*ListAliasesRequest)(nil),        // 46: chancery.kms.v1.ListAliasesRequest
-	(*ListAliasesResponse)(nil),       // 47: chancery.kms.v1.ListAliasesResponse
-	nil,                               // 48: chancery.kms.v1.Key.LabelsEntry
-	nil,                               // 49: chancery.kms.v1.CreateKeyRequest.LabelsEntry
-	nil,                               // 50: chancery.kms.v1.UpdateKeyRequest.LabelsEntry
-	(*timestamppb.Timestamp)(nil),     // 51: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 52: google.protobuf.Duration
-	(*fieldmaskpb.FieldMask)(nil),     // 53: google.protobuf.FieldMask
+	(DestinationState)(0),             // 8: chancery.kms.v1.DestinationState
+	(ErasureState)(0),                 // 9: chancery.kms.v1.ErasureState
+	(*Key)(nil),                       // 10: chancery.kms.v1.Key
+	(*KmipObject)(nil),                // 11: chancery.kms.v1.KmipObject
+	(*Budget)(nil),                    // 12: chancery.kms.v1.Budget
+	(*MaskingSettings)(nil),           // 13: chancery.kms.v1.MaskingSettings
+	(*UsageLimits)(nil),               // 14: chancery.kms.v1.UsageLimits
+	(*Usage)(nil),                     // 15: chancery.kms.v1.Usage
+	(*RotationForecast)(nil),          // 16: chancery.kms.v1.RotationForecast
+	(*DestructionReceipt)(nil),        // 17: chancery.kms.v1.DestructionReceipt
+	(*NodeErasure)(nil),               // 18: chancery.kms.v1.NodeErasure
+	(*KeyVersion)(nil),                // 19: chancery.kms.v1.KeyVersion
+	(*VersionActivity)(nil),           // 20: chancery.kms.v1.VersionActivity
+	(*CreateKeyRequest)(nil),          // 21: chancery.kms.v1.CreateKeyRequest
+	(*WrappedKey)(nil),                // 22: chancery.kms.v1.WrappedKey
+	(*ImportKeyRequest)(nil),          // 23: chancery.kms.v1.ImportKeyRequest
+	(*ImportKeyVersionRequest)(nil),   // 24: chancery.kms.v1.ImportKeyVersionRequest
+	(*ExportKeyVersionRequest)(nil),   // 25: chancery.kms.v1.ExportKeyVersionRequest
+	(*ExportKeyVersionResponse)(nil),  // 26: chancery.kms.v1.ExportKeyVersionResponse
+	(*ListKeysRequest)(nil),           // 27: chancery.kms.v1.ListKeysRequest
+	(*ListKeysResponse)(nil),          // 28: chancery.kms.v1.ListKeysResponse
+	(*GetKeyRequest)(nil),             // 29: chancery.kms.v1.GetKeyRequest
+	(*ListKeyVersionsRequest)(nil),    // 30: chancery.kms.v1.ListKeyVersionsRequest
+	(*ListKeyVersionsResponse)(nil),   // 31: chancery.kms.v1.ListKeyVersionsResponse
+	(*UpdateKeyRequest)(nil),          // 32: chancery.kms.v1.UpdateKeyRequest
+	(*RotateKeyRequest)(nil),          // 33: chancery.kms.v1.RotateKeyRequest
+	(*ActivateKeyVersionRequest)(nil), // 34: chancery.kms.v1.ActivateKeyVersionRequest
+	(*RestoreKeyRequest)(nil),         // 35: chancery.kms.v1.RestoreKeyRequest
+	(*EnableKeyRequest)(nil),          // 36: chancery.kms.v1.EnableKeyRequest
+	(*DisableKeyRequest)(nil),         // 37: chancery.kms.v1.DisableKeyRequest
+	(*DestroyKeyRequest)(nil),         // 38: chancery.kms.v1.DestroyKeyRequest
+	(*GetPublicKeyRequest)(nil),       // 39: chancery.kms.v1.GetPublicKeyRequest
+	(*PublicKey)(nil),                 // 40: chancery.kms.v1.PublicKey
+	(*Alias)(nil),                     // 41: chancery.kms.v1.Alias
+	(*CreateAliasRequest)(nil),        // 42: chancery.kms.v1.CreateAliasRequest
+	(*UpdateAliasRequest)(nil),        // 43: chancery.kms.v1.UpdateAliasRequest
+	(*DeleteAliasRequest)(nil),        // 44: chancery.kms.v1.DeleteAliasRequest
+	(*DeleteAliasResponse)(nil),       // 45: chancery.kms.v1.DeleteAliasResponse
+	(*GetAliasRequest)(nil),           // 46: chancery.kms.v1.GetAliasRequest
+	(*ListAliasesRequest)(nil),        // 47: chancery.kms.v1.ListAliasesRequest
+	(*ListAliasesResponse)(nil),       // 48: chancery.kms.v1.ListAliasesResponse
+	nil,                               // 49: chancery.kms.v1.Key.LabelsEntry
+	nil,                               // 50: chancery.kms.v1.CreateKeyRequest.LabelsEntry
+	nil,                               // 51: chancery.kms.v1.UpdateKeyRequest.LabelsEntry
+	(*timestamppb.Timestamp)(nil),     // 52: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 53: google.protobuf.Duration
+	(*fieldmaskpb.FieldMask)(nil),     // 54: google.protobuf.FieldMask
 }
 var file_chancery_kms_v1_kms_proto_depIdxs = []int32{
-	0,  // 0: chancery.kms.v1.Key.algorithm:type_name -> chancery.kms.v1.Algorithm
-	51, // 1: chancery.kms.v1.Key.create_time:type_name -> google.protobuf.Timestamp
-	52, // 2: chancery.kms.v1.Key.rotation_period:type_name -> google.protobuf.Duration
-	51, // 3: chancery.kms.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
-	51, // 4: chancery.kms.v1.Key.destroy_time:type_name -> google.protobuf.Timestamp
-	16, // 5: chancery.kms.v1.Key.receipts:type_name -> chancery.kms.v1.DestructionReceipt
-	1,  // 6: chancery.kms.v1.Key.purpose:type_name -> chancery.kms.v1.Purpose
-	48, // 7: chancery.kms.v1.Key.labels:type_name -> chancery.kms.v1.Key.LabelsEntry
-	52, // 8: chancery.kms.v1.Key.waiting_period:type_name -> google.protobuf.Duration
-	51, // 9: chancery.kms.v1.Key.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
-	18, // 10: chancery.kms.v1.Key.destroy_scheduled_versions:type_name -> chancery.kms.v1.KeyVersion
-	52, // 11: chancery.kms.v1.Key.rotation_jitter:type_name -> google.protobuf.Duration
-	13, // 12: chancery.kms.v1.Key.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	13, // 13: chancery.kms.v1.Key.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	14, // 14: chancery.kms.v1.Key.usage:type_name -> chancery.kms.v1.Usage
-	15, // 15: chancery.kms.v1.Key.rotation_forecast:type_name -> chancery.kms.v1.RotationForecast
-	6,  // 16: chancery.kms.v1.Key.primary_state:type_name -> chancery.kms.v1.VersionState
-	12, // 17: chancery.kms.v1.Key.masking:type_name -> chancery.kms.v1.MaskingSettings
-	2,  // 18: chancery.kms.v1.Key.derivation:type_name -> chancery.kms.v1.Derivation
-	11, // 19: chancery.kms.v1.Key.budget:type_name -> chancery.kms.v1.Budget
-	11, // 20: chancery.kms.v1.Key.shared_budget:type_name -> chancery.kms.v1.Budget
-	10, // 21: chancery.kms.v1.Key.kmip:type_name -> chancery.kms.v1.KmipObject
-	51, // 22: chancery.kms.v1.KmipObject.initial_time:type_name -> google.protobuf.Timestamp
-	52, // 23: chancery.kms.v1.Budget.period:type_name -> google.protobuf.Duration
-	3,  // 24: chancery.kms.v1.MaskingSettings.template:type_name -> chancery.kms.v1.MaskingTemplate
-	51, // 25: chancery.kms.v1.Usage.start_time:type_name -> google.protobuf.Timestamp
-	51, // 26: chancery.kms.v1.RotationForecast.time:type_name -> google.protobuf.Timestamp
-	7,  // 27: chancery.kms.v1.RotationForecast.cause:type_name -> chancery.kms.v1.RotationCause
-	51, // 28: chancery.kms.v1.DestructionReceipt.destroy_time:type_name -> google.protobuf.Timestamp
-	51, // 29: chancery.kms.v1.DestructionReceipt.erase_due_time:type_name -> google.protobuf.Timestamp
-	17, // 30: chancery.kms.v1.DestructionReceipt.nodes:type_name -> chancery.kms.v1.NodeErasure
-	51, // 31: chancery.kms.v1.DestructionReceipt.backup_cutoff_time:type_name -> google.protobuf.Timestamp
-	8,  // 32: chancery.kms.v1.NodeErasure.state:type_name -> chancery.kms.v1.ErasureState
-	51, // 33: chancery.kms.v1.NodeErasure.erase_time:type_name -> google.protobuf.Timestamp
-	6,  // 34: chancery.kms.v1.KeyVersion.state:type_name -> chancery.kms.v1.VersionState
-	51, // 35: chancery.kms.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
-	7,  // 36: chancery.kms.v1.KeyVersion.cause:type_name -> chancery.kms.v1.RotationCause
-	51, // 37: chancery.kms.v1.KeyVersion.activate_time:type_name -> google.protobuf.Timestamp
-	51, // 38: chancery.kms.v1.KeyVersion.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
-	14, // 39: chancery.kms.v1.KeyVersion.usage:type_name -> chancery.kms.v1.Usage
-	19, // 40: chancery.kms.v1.KeyVersion.activity:type_name -> chancery.kms.v1.VersionActivity
-	4,  // 41: chancery.kms.v1.KeyVersion.origin:type_name -> chancery.kms.v1.Origin
-	51, // 42: chancery.kms.v1.VersionActivity.last_protect_time:type_name -> google.protobuf.Timestamp
-	51, // 43: chancery.kms.v1.VersionActivity.last_process_time:type_name -> google.protobuf.Timestamp
-	51, // 44: chancery.kms.v1.VersionActivity.idle_start_time:type_name -> google.protobuf.Timestamp
-	51, // 45: chancery.kms.v1.VersionActivity.idle_end_time:type_name -> google.protobuf.Timestamp
-	0,  // 46: chancery.kms.v1.CreateKeyRequest.algorithm:type_name -> chancery.kms.v1.Algorithm
-	52, // 47: chancery.kms.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	49, // 48: chancery.kms.v1.CreateKeyRequest.labels:type_name -> chancery.kms.v1.CreateKeyRequest.LabelsEntry
-	52, // 49: chancery.kms.v1.CreateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
-	52, // 50: chancery.kms.v1.CreateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
-	13, // 51: chancery.kms.v1.CreateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	13, // 52: chancery.kms.v1.CreateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	12, // 53: chancery.kms.v1.CreateKeyRequest.masking:type_name -> chancery.kms.v1.MaskingSettings
-	2,  // 54: chancery.kms.v1.CreateKeyRequest.derivation:type_name -> chancery.kms.v1.Derivation
-	11, // 55: chancery.kms.v1.CreateKeyRequest.budget:type_name -> chancery.kms.v1.Budget
-	11, // 56: chancery.kms.v1.CreateKeyRequest.shared_budget:type_name -> chancery.kms.v1.Budget
-	5,  // 57: chancery.kms.v1.WrappedKey.format:type_name -> chancery.kms.v1.KeyFormat
-	20, // 58: chancery.kms.v1.ImportKeyRequest.key:type_name -> chancery.kms.v1.CreateKeyRequest
-	21, // 59: chancery.kms.v1.ImportKeyRequest.material:type_name -> chancery.kms.v1.WrappedKey
-	21, // 60: chancery.kms.v1.ImportKeyVersionRequest.material:type_name -> chancery.kms.v1.WrappedKey
-	5,  // 61: chancery.kms.v1.ExportKeyVersionResponse.format:type_name -> chancery.kms.v1.KeyFormat
-	0,  // 62: chancery.kms.v1.ExportKeyVersionResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
-	9,  // 63: chancery.kms.v1.ListKeysResponse.keys:type_name -> chancery.kms.v1.Key
-	18, // 64: chancery.kms.v1.ListKeyVersionsResponse.versions:type_name -> chancery.kms.v1.KeyVersion
-	52, // 65: chancery.kms.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	53, // 66: chancery.kms.v1.UpdateKeyRequest.update_mask:type_name -> google.protobuf.FieldMask
-	50, // 67: chancery.kms.v1.UpdateKeyRequest.labels:type_name -> chancery.kms.v1.UpdateKeyRequest.LabelsEntry
-	52, // 68: chancery.kms.v1.UpdateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
-	52, // 69: chancery.kms.v1.UpdateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
-	13, // 70: chancery.kms.v1.UpdateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	13, // 71: chancery.kms.v1.UpdateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	11, // 72: chancery.kms.v1.UpdateKeyRequest.budget:type_name -> chancery.kms.v1.Budget
-	11, // 73: chancery.kms.v1.UpdateKeyRequest.shared_budget:type_name -> chancery.kms.v1.Budget
-	0,  // 74: chancery.kms.v1.PublicKey.algorithm:type_name -> chancery.kms.v1.Algorithm
-	6,  // 75: chancery.kms.v1.PublicKey.state:type_name -> chancery.kms.v1.VersionState
-	51, // 76: chancery.kms.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
-	51, // 77: chancery.kms.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
-	40, // 78: chancery.kms.v1.ListAliasesResponse.aliases:type_name -> chancery.kms.v1.Alias
-	20, // 79: chancery.kms.v1.KeyService.CreateKey:input_type -> chancery.kms.v1.CreateKeyRequest
-	26, // 80: chancery.kms.v1.KeyService.ListKeys:input_type -> chancery.kms.v1.ListKeysRequest
-	28, // 81: chancery.kms.v1.KeyService.GetKey:input_type -> chancery.kms.v1.GetKeyRequest
-	29, // 82: chancery.kms.v1.KeyService.ListKeyVersions:input_type -> chancery.kms.v1.ListKeyVersionsRequest
-	31, // 83: chancery.kms.v1.KeyService.UpdateKey:input_type -> chancery.kms.v1.UpdateKeyRequest
-	32, // 84: chancery.kms.v1.KeyService.RotateKey:input_type -> chancery.kms.v1.RotateKeyRequest
-	35, // 85: chancery.kms.v1.KeyService.EnableKey:input_type -> chancery.kms.v1.EnableKeyRequest
-	36, // 86: chancery.kms.v1.KeyService.DisableKey:input_type -> chancery.kms.v1.DisableKeyRequest
-	37, // 87: chancery.kms.v1.KeyService.DestroyKey:input_type -> chancery.kms.v1.DestroyKeyRequest
-	38, // 88: chancery.kms.v1.KeyService.GetPublicKey:input_type -> chancery.kms.v1.GetPublicKeyRequest
-	41, // 89: chancery.kms.v1.KeyService.CreateAlias:input_type -> chancery.kms.v1.CreateAliasRequest
-	42, // 90: chancery.kms.v1.KeyService.UpdateAlias:input_type -> chancery.kms.v1.UpdateAliasRequest
-	43, // 91: chancery.kms.v1.KeyService.DeleteAlias:input_type -> chancery.kms.v1.DeleteAliasRequest
-	45, // 92: chancery.kms.v1.KeyService.GetAlias:input_type -> chancery.kms.v1.GetAliasRequest
-	46, // 93: chancery.kms.v1.KeyService.ListAliases:input_type -> chancery.kms.v1.ListAliasesRequest
-	33, // 94: chancery.kms.v1.KeyService.ActivateKeyVersion:input_type -> chancery.kms.v1.ActivateKeyVersionRequest
-	34, // 95: chancery.kms.v1.KeyService.RestoreKey:input_type -> chancery.kms.v1.RestoreKeyRequest
-	22, // 96: chancery.kms.v1.KeyService.ImportKey:input_type -> chancery.kms.v1.ImportKeyRequest
-	23, // 97: chancery.kms.v1.KeyService.ImportKeyVersion:input_type -> chancery.kms.v1.ImportKeyVersionRequest
-	24, // 98: chancery.kms.v1.KeyService.ExportKeyVersion:input_type -> chancery.kms.v1.ExportKeyVersionRequest
-	9,  // 99: chancery.kms.v1.KeyService.CreateKey:output_type -> chancery.kms.v1.Key
-	27, // 100: chancery.kms.v1.KeyService.ListKeys:output_type -> chancery.kms.v1.ListKeysResponse
-	9,  // 101: chancery.kms.v1.KeyService.GetKey:output_type -> chancery.kms.v1.Key
-	30, // 102: chancery.kms.v1.KeyService.ListKeyVersions:output_type -> chancery.kms.v1.ListKeyVersionsResponse
-	9,  // 103: chancery.kms.v1.KeyService.UpdateKey:output_type -> chancery.kms.v1.Key
-	9,  // 104: chancery.kms.v1.KeyService.RotateKey:output_type -> chancery.kms.v1.Key
-	9,  // 105: chancery.kms.v1.KeyService.EnableKey:output_type -> chancery.kms.v1.Key
-	9,  // 106: chancery.kms.v1.KeyService.DisableKey:output_type -> chancery.kms.v1.Key
-	9,  // 107: chancery.kms.v1.KeyService.DestroyKey:output_type -> chancery.kms.v1.Key
-	39, // 108: chancery.kms.v1.KeyService.GetPublicKey:output_type -> chancery.kms.v1.PublicKey
-	40, // 109: chancery.kms.v1.KeyService.CreateAlias:output_type -> chancery.kms.v1.Alias
-	40, // 110: chancery.kms.v1.KeyService.UpdateAlias:output_type -> chancery.kms.v1.Alias
-	44, // 111: chancery.kms.v1.KeyService.DeleteAlias:output_type -> chancery.kms.v1.DeleteAliasResponse
-	40, // 112: chancery.kms.v1.KeyService.GetAlias:output_type -> chancery.kms.v1.Alias
-	47, // 113: chancery.kms.v1.KeyService.ListAliases:output_type -> chancery.kms.v1.ListAliasesResponse
-	9,  // 114: chancery.kms.v1.KeyService.ActivateKeyVersion:output_type -> chancery.kms.v1.Key
-	9,  // 115: chancery.kms.v1.KeyService.RestoreKey:output_type -> chancery.kms.v1.Key
-	9,  // 116: chancery.kms.v1.KeyService.ImportKey:output_type -> chancery.kms.v1.Key
-	9,  // 117: chancery.kms.v1.KeyService.ImportKeyVersion:output_type -> chancery.kms.v1.Key
-	25, // 118: chancery.kms.v1.KeyService.ExportKeyVersion:output_type -> chancery.kms.v1.ExportKeyVersionResponse
-	99, // [99:119] is the sub-list for method output_type
-	79, // [79:99] is the sub-list for method input_type
-	79, // [79:79] is the sub-list for extension type_name
-	79, // [79:79] is the sub-list for extension extendee
-	0,  // [0:79] is the sub-list for field type_name
+	0,   // 0: chancery.kms.v1.Key.algorithm:type_name -> chancery.kms.v1.Algorithm
+	52,  // 1: chancery.kms.v1.Key.create_time:type_name -> google.protobuf.Timestamp
+	53,  // 2: chancery.kms.v1.Key.rotation_period:type_name -> google.protobuf.Duration
+	52,  // 3: chancery.kms.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
+	52,  // 4: chancery.kms.v1.Key.destroy_time:type_name -> google.protobuf.Timestamp
+	17,  // 5: chancery.kms.v1.Key.receipts:type_name -> chancery.kms.v1.DestructionReceipt
+	1,   // 6: chancery.kms.v1.Key.purpose:type_name -> chancery.kms.v1.Purpose
+	49,  // 7: chancery.kms.v1.Key.labels:type_name -> chancery.kms.v1.Key.LabelsEntry
+	53,  // 8: chancery.kms.v1.Key.waiting_period:type_name -> google.protobuf.Duration
+	52,  // 9: chancery.kms.v1.Key.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
+	19,  // 10: chancery.kms.v1.Key.destroy_scheduled_versions:type_name -> chancery.kms.v1.KeyVersion
+	53,  // 11: chancery.kms.v1.Key.rotation_jitter:type_name -> google.protobuf.Duration
+	14,  // 12: chancery.kms.v1.Key.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	14,  // 13: chancery.kms.v1.Key.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	15,  // 14: chancery.kms.v1.Key.usage:type_name -> chancery.kms.v1.Usage
+	16,  // 15: chancery.kms.v1.Key.rotation_forecast:type_name -> chancery.kms.v1.RotationForecast
+	6,   // 16: chancery.kms.v1.Key.primary_state:type_name -> chancery.kms.v1.VersionState
+	13,  // 17: chancery.kms.v1.Key.masking:type_name -> chancery.kms.v1.MaskingSettings
+	2,   // 18: chancery.kms.v1.Key.derivation:type_name -> chancery.kms.v1.Derivation
+	12,  // 19: chancery.kms.v1.Key.budget:type_name -> chancery.kms.v1.Budget
+	12,  // 20: chancery.kms.v1.Key.shared_budget:type_name -> chancery.kms.v1.Budget
+	11,  // 21: chancery.kms.v1.Key.kmip:type_name -> chancery.kms.v1.KmipObject
+	52,  // 22: chancery.kms.v1.KmipObject.initial_time:type_name -> google.protobuf.Timestamp
+	53,  // 23: chancery.kms.v1.Budget.period:type_name -> google.protobuf.Duration
+	3,   // 24: chancery.kms.v1.MaskingSettings.template:type_name -> chancery.kms.v1.MaskingTemplate
+	52,  // 25: chancery.kms.v1.Usage.start_time:type_name -> google.protobuf.Timestamp
+	52,  // 26: chancery.kms.v1.RotationForecast.time:type_name -> google.protobuf.Timestamp
+	7,   // 27: chancery.kms.v1.RotationForecast.cause:type_name -> chancery.kms.v1.RotationCause
+	52,  // 28: chancery.kms.v1.DestructionReceipt.destroy_time:type_name -> google.protobuf.Timestamp
+	52,  // 29: chancery.kms.v1.DestructionReceipt.erase_due_time:type_name -> google.protobuf.Timestamp
+	18,  // 30: chancery.kms.v1.DestructionReceipt.nodes:type_name -> chancery.kms.v1.NodeErasure
+	52,  // 31: chancery.kms.v1.DestructionReceipt.backup_cutoff_time:type_name -> google.protobuf.Timestamp
+	8,   // 32: chancery.kms.v1.DestructionReceipt.destination_state:type_name -> chancery.kms.v1.DestinationState
+	52,  // 33: chancery.kms.v1.DestructionReceipt.destination_due_time:type_name -> google.protobuf.Timestamp
+	9,   // 34: chancery.kms.v1.NodeErasure.state:type_name -> chancery.kms.v1.ErasureState
+	52,  // 35: chancery.kms.v1.NodeErasure.erase_time:type_name -> google.protobuf.Timestamp
+	6,   // 36: chancery.kms.v1.KeyVersion.state:type_name -> chancery.kms.v1.VersionState
+	52,  // 37: chancery.kms.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
+	7,   // 38: chancery.kms.v1.KeyVersion.cause:type_name -> chancery.kms.v1.RotationCause
+	52,  // 39: chancery.kms.v1.KeyVersion.activate_time:type_name -> google.protobuf.Timestamp
+	52,  // 40: chancery.kms.v1.KeyVersion.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
+	15,  // 41: chancery.kms.v1.KeyVersion.usage:type_name -> chancery.kms.v1.Usage
+	20,  // 42: chancery.kms.v1.KeyVersion.activity:type_name -> chancery.kms.v1.VersionActivity
+	4,   // 43: chancery.kms.v1.KeyVersion.origin:type_name -> chancery.kms.v1.Origin
+	52,  // 44: chancery.kms.v1.VersionActivity.last_protect_time:type_name -> google.protobuf.Timestamp
+	52,  // 45: chancery.kms.v1.VersionActivity.last_process_time:type_name -> google.protobuf.Timestamp
+	52,  // 46: chancery.kms.v1.VersionActivity.idle_start_time:type_name -> google.protobuf.Timestamp
+	52,  // 47: chancery.kms.v1.VersionActivity.idle_end_time:type_name -> google.protobuf.Timestamp
+	0,   // 48: chancery.kms.v1.CreateKeyRequest.algorithm:type_name -> chancery.kms.v1.Algorithm
+	53,  // 49: chancery.kms.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	50,  // 50: chancery.kms.v1.CreateKeyRequest.labels:type_name -> chancery.kms.v1.CreateKeyRequest.LabelsEntry
+	53,  // 51: chancery.kms.v1.CreateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
+	53,  // 52: chancery.kms.v1.CreateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
+	14,  // 53: chancery.kms.v1.CreateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	14,  // 54: chancery.kms.v1.CreateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	13,  // 55: chancery.kms.v1.CreateKeyRequest.masking:type_name -> chancery.kms.v1.MaskingSettings
+	2,   // 56: chancery.kms.v1.CreateKeyRequest.derivation:type_name -> chancery.kms.v1.Derivation
+	12,  // 57: chancery.kms.v1.CreateKeyRequest.budget:type_name -> chancery.kms.v1.Budget
+	12,  // 58: chancery.kms.v1.CreateKeyRequest.shared_budget:type_name -> chancery.kms.v1.Budget
+	5,   // 59: chancery.kms.v1.WrappedKey.format:type_name -> chancery.kms.v1.KeyFormat
+	21,  // 60: chancery.kms.v1.ImportKeyRequest.key:type_name -> chancery.kms.v1.CreateKeyRequest
+	22,  // 61: chancery.kms.v1.ImportKeyRequest.material:type_name -> chancery.kms.v1.WrappedKey
+	22,  // 62: chancery.kms.v1.ImportKeyVersionRequest.material:type_name -> chancery.kms.v1.WrappedKey
+	5,   // 63: chancery.kms.v1.ExportKeyVersionResponse.format:type_name -> chancery.kms.v1.KeyFormat
+	0,   // 64: chancery.kms.v1.ExportKeyVersionResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
+	10,  // 65: chancery.kms.v1.ListKeysResponse.keys:type_name -> chancery.kms.v1.Key
+	19,  // 66: chancery.kms.v1.ListKeyVersionsResponse.versions:type_name -> chancery.kms.v1.KeyVersion
+	53,  // 67: chancery.kms.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	54,  // 68: chancery.kms.v1.UpdateKeyRequest.update_mask:type_name -> google.protobuf.FieldMask
+	51,  // 69: chancery.kms.v1.UpdateKeyRequest.labels:type_name -> chancery.kms.v1.UpdateKeyRequest.LabelsEntry
+	53,  // 70: chancery.kms.v1.UpdateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
+	53,  // 71: chancery.kms.v1.UpdateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
+	14,  // 72: chancery.kms.v1.UpdateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	14,  // 73: chancery.kms.v1.UpdateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	12,  // 74: chancery.kms.v1.UpdateKeyRequest.budget:type_name -> chancery.kms.v1.Budget
+	12,  // 75: chancery.kms.v1.UpdateKeyRequest.shared_budget:type_name -> chancery.kms.v1.Budget
+	0,   // 76: chancery.kms.v1.PublicKey.algorithm:type_name -> chancery.kms.v1.Algorithm
+	6,   // 77: chancery.kms.v1.PublicKey.state:type_name -> chancery.kms.v1.VersionState
+	52,  // 78: chancery.kms.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	52,  // 79: chancery.kms.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
+	41,  // 80: chancery.kms.v1.ListAliasesResponse.aliases:type_name -> chancery.kms.v1.Alias
+	21,  // 81: chancery.kms.v1.KeyService.CreateKey:input_type -> chancery.kms.v1.CreateKeyRequest
+	27,  // 82: chancery.kms.v1.KeyService.ListKeys:input_type -> chancery.kms.v1.ListKeysRequest
+	29,  // 83: chancery.kms.v1.KeyService.GetKey:input_type -> chancery.kms.v1.GetKeyRequest
+	30,  // 84: chancery.kms.v1.KeyService.ListKeyVersions:input_type -> chancery.kms.v1.ListKeyVersionsRequest
+	32,  // 85: chancery.kms.v1.KeyService.UpdateKey:input_type -> chancery.kms.v1.UpdateKeyRequest
+	33,  // 86: chancery.kms.v1.KeyService.RotateKey:input_type -> chancery.kms.v1.RotateKeyRequest
+	36,  // 87: chancery.kms.v1.KeyService.EnableKey:input_type -> chancery.kms.v1.EnableKeyRequest
+	37,  // 88: chancery.kms.v1.KeyService.DisableKey:input_type -> chancery.kms.v1.DisableKeyRequest
+	38,  // 89: chancery.kms.v1.KeyService.DestroyKey:input_type -> chancery.kms.v1.DestroyKeyRequest
+	39,  // 90: chancery.kms.v1.KeyService.GetPublicKey:input_type -> chancery.kms.v1.GetPublicKeyRequest
+	42,  // 91: chancery.kms.v1.KeyService.CreateAlias:input_type -> chancery.kms.v1.CreateAliasRequest
+	43,  // 92: chancery.kms.v1.KeyService.UpdateAlias:input_type -> chancery.kms.v1.UpdateAliasRequest
+	44,  // 93: chancery.kms.v1.KeyService.DeleteAlias:input_type -> chancery.kms.v1.DeleteAliasRequest
+	46,  // 94: chancery.kms.v1.KeyService.GetAlias:input_type -> chancery.kms.v1.GetAliasRequest
+	47,  // 95: chancery.kms.v1.KeyService.ListAliases:input_type -> chancery.kms.v1.ListAliasesRequest
+	34,  // 96: chancery.kms.v1.KeyService.ActivateKeyVersion:input_type -> chancery.kms.v1.ActivateKeyVersionRequest
+	35,  // 97: chancery.kms.v1.KeyService.RestoreKey:input_type -> chancery.kms.v1.RestoreKeyRequest
+	23,  // 98: chancery.kms.v1.KeyService.ImportKey:input_type -> chancery.kms.v1.ImportKeyRequest
+	24,  // 99: chancery.kms.v1.KeyService.ImportKeyVersion:input_type -> chancery.kms.v1.ImportKeyVersionRequest
+	25,  // 100: chancery.kms.v1.KeyService.ExportKeyVersion:input_type -> chancery.kms.v1.ExportKeyVersionRequest
+	10,  // 101: chancery.kms.v1.KeyService.CreateKey:output_type -> chancery.kms.v1.Key
+	28,  // 102: chancery.kms.v1.KeyService.ListKeys:output_type -> chancery.kms.v1.ListKeysResponse
+	10,  // 103: chancery.kms.v1.KeyService.GetKey:output_type -> chancery.kms.v1.Key
+	31,  // 104: chancery.kms.v1.KeyService.ListKeyVersions:output_type -> chancery.kms.v1.ListKeyVersionsResponse
+	10,  // 105: chancery.kms.v1.KeyService.UpdateKey:output_type -> chancery.kms.v1.Key
+	10,  // 106: chancery.kms.v1.KeyService.RotateKey:output_type -> chancery.kms.v1.Key
+	10,  // 107: chancery.kms.v1.KeyService.EnableKey:output_type -> chancery.kms.v1.Key
+	10,  // 108: chancery.kms.v1.KeyService.DisableKey:output_type -> chancery.kms.v1.Key
+	10,  // 109: chancery.kms.v1.KeyService.DestroyKey:output_type -> chancery.kms.v1.Key
+	40,  // 110: chancery.kms.v1.KeyService.GetPublicKey:output_type -> chancery.kms.v1.PublicKey
+	41,  // 111: chancery.kms.v1.KeyService.CreateAlias:output_type -> chancery.kms.v1.Alias
+	41,  // 112: chancery.kms.v1.KeyService.UpdateAlias:output_type -> chancery.kms.v1.Alias
+	45,  // 113: chancery.kms.v1.KeyService.DeleteAlias:output_type -> chancery.kms.v1.DeleteAliasResponse
+	41,  // 114: chancery.kms.v1.KeyService.GetAlias:output_type -> chancery.kms.v1.Alias
+	48,  // 115: chancery.kms.v1.KeyService.ListAliases:output_type -> chancery.kms.v1.ListAliasesResponse
+	10,  // 116: chancery.kms.v1.KeyService.ActivateKeyVersion:output_type -> chancery.kms.v1.Key
+	10,  // 117: chancery.kms.v1.KeyService.RestoreKey:output_type -> chancery.kms.v1.Key
+	10,  // 118: chancery.kms.v1.KeyService.ImportKey:output_type -> chancery.kms.v1.Key
+	10,  // 119: chancery.kms.v1.KeyService.ImportKeyVersion:output_type -> chancery.kms.v1.Key
+	26,  // 120: chancery.kms.v1.KeyService.ExportKeyVersion:output_type -> chancery.kms.v1.ExportKeyVersionResponse
+	101, // [101:121] is the sub-list for method output_type
+	81,  // [81:101] is the sub-list for method input_type
+	81,  // [81:81] is the sub-list for extension type_name
+	81,  // [81:81] is the sub-list for extension extendee
+	0,   // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_chancery_kms_v1_kms_proto_init() }
@@ -5088,7 +5181,7 @@ func file_chancery_kms_v1_kms_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chancery_kms_v1_kms_proto_rawDesc), len(file_chancery_kms_v1_kms_proto_rawDesc)),
-			NumEnums:      9,
+			NumEnums:      10,
 			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,

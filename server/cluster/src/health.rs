@@ -56,19 +56,25 @@ pub(crate) async fn probe_nodes<'a>(node: &Node, unsealed: &UnsealedNode, state:
 pub(crate) fn facts<'a>(state: &State, members: &Members, probes: &'a [NodeProbe<'_>]) -> ClusterFacts<'a> {
     let nodes = probes.iter().map(|probe| {
         let failure = probe.hello.as_ref().and_then(|hello| hello.destination_failure.as_ref());
+        let recipients = probe.hello.as_ref().map(|hello| hello.backup_recipients_sha256.as_slice());
         NodeFacts {
             id: probe.id,
             placement: probe.row.placement.as_ref(),
             is_voter: members.is_stable_voter(probe.id),
             is_healthy: probe.unhealthy_reason.is_none(),
             destination_failure: failure.map(|failure| failure.reason.as_str()),
+            recipients: recipients.filter(|hash| !hash.is_empty()),
         }
     });
+    // A leader that was replaced may not know it yet.
+    let newest = probes.iter().filter_map(|probe| probe.hello.as_ref());
+    let newest = newest.max_by_key(|hello| (hello.term, hello.backup_check.is_some()));
     ClusterFacts {
         nodes: nodes.collect(),
         // During joint consensus, this many stable voters are a quorum in both configurations.
         majority: members.voters.len() / 2 + 1,
         has_backup_log: state.protection().head.is_some(),
+        backup_check: newest.and_then(|hello| hello.backup_check.as_ref()),
         is_stalled: probes.iter().filter_map(|probe| probe.hello.as_ref()).any(|hello| hello.protection_stalled),
     }
 }

@@ -10,7 +10,12 @@ use proto::member::v1 as wire;
 use raft::Role;
 use state::{ClockSample, NodeReport};
 
+use crate::backup::segment::keys_sha256;
 use crate::clones::CloneDetector;
+
+/// The result of this node's last check of the backup destination, if it was the leader.
+#[derive(Default)]
+pub(crate) struct LastBackupCheck(pub(crate) parking_lot::Mutex<Option<wire::BackupCheck>>);
 
 /// Builds this node's status for a `Hello` response.
 pub fn hello_response(node: &Node) -> wire::HelloResponse {
@@ -50,6 +55,13 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
                 draining: node.drain.is_active(),
                 destination_failure: failure
                     .map(|failure| wire::DestinationFailure { start_ms: failure.since.0, reason: failure.reason }),
+                backup_recipients_sha256: backup_recipients_sha256(node),
+                backup_check: unsealed
+                    .local::<LastBackupCheck>()
+                    .0
+                    .lock()
+                    .clone()
+                    .filter(|_| status.role == Role::Leader),
                 protection_stalled: unsealed.protection.is_stalled(),
                 ready,
                 starting,
@@ -99,6 +111,12 @@ pub(crate) fn build_node_report(node: &Node, unsealed: &UnsealedNode) -> (NodeRe
         state_hash: unsealed.state().hash_checkpoint(),
     };
     (report, sample)
+}
+
+/// Returns a hash of the recipients of this node's backups, in any order. Empty if the node has no destination.
+fn backup_recipients_sha256(node: &Node) -> Vec<u8> {
+    let config = &node.config.backup;
+    config.destination().map(|_| keys_sha256(&[], &config.recipients).to_vec()).unwrap_or_default()
 }
 
 /// Returns the nodes that can sign certificates for this node. Empty if this node cannot serve.

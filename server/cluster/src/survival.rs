@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::cluster::v1::SiteRecovery;
+use proto::member::v1::BackupCheck;
 use state::Placement;
 use types::NodeId;
 
@@ -25,6 +26,8 @@ pub(crate) struct ClusterFacts<'a> {
     pub(crate) majority: usize,
     /// Whether a backup and a segment of the backup log have been written.
     pub(crate) has_backup_log: bool,
+    /// What the leader found in the destination. `None` until it has checked.
+    pub(crate) backup_check: Option<&'a BackupCheck>,
     /// Whether the leader cannot protect new entries.
     pub(crate) is_stalled: bool,
 }
@@ -38,6 +41,8 @@ pub(crate) struct NodeFacts<'a> {
     pub(crate) is_healthy: bool,
     /// Why the node cannot use the backup destination.
     pub(crate) destination_failure: Option<&'a str>,
+    /// A hash of the recipients that it encrypts backups to, if it responds and has a destination.
+    pub(crate) recipients: Option<&'a [u8]>,
 }
 
 impl ClusterFacts<'_> {
@@ -71,8 +76,21 @@ impl ClusterFacts<'_> {
     /// Returns which losses the cluster's layout is meant to survive, that is, with every node and the destination
     /// working.
     pub(crate) fn planned_survival(&self) -> Survival {
-        let nodes = self.nodes.iter().map(|node| NodeFacts { is_healthy: true, destination_failure: None, ..*node });
-        Self { nodes: nodes.collect(), majority: self.majority, has_backup_log: true, is_stalled: false }.survival()
+        let nodes = self.nodes.iter().map(|node| NodeFacts {
+            is_healthy: true,
+            destination_failure: None,
+            recipients: None,
+            ..*node
+        });
+        let verified = BackupCheck::default();
+        let planned = ClusterFacts {
+            nodes: nodes.collect(),
+            majority: self.majority,
+            has_backup_log: true,
+            backup_check: Some(&verified),
+            is_stalled: false,
+        };
+        planned.survival()
     }
 
     fn recovery_without(&self, site: &str) -> SiteRecovery {
@@ -81,16 +99,44 @@ impl ClusterFacts<'_> {
         let survivors: Vec<_> =
             self.nodes.iter().filter(|node| node.is_healthy && node.placement.is_some_and(is_outside)).collect();
         let destinations = self.destination_sites();
-        let is_failing = self.nodes.iter().any(|node| node.destination_failure.is_some());
         if survivors.iter().filter(|node| node.is_voter).count() >= self.majority {
             SiteRecovery::Automatic
         } else if !survivors.is_empty() {
             SiteRecovery::Promotion
-        } else if self.has_backup_log && !is_failing && !destinations.is_empty() && !destinations.contains(site) {
+        } else if self.is_restorable() && !destinations.is_empty() && !destinations.contains(site) {
             SiteRecovery::Restore
         } else {
             SiteRecovery::None
         }
+    }
+
+    /// Whether the destination is known to restore the cluster, with the same backup key whichever node leads.
+    fn is_restorable(&self) -> bool {
+        self.has_backup_log
+            && self.backup_check.is_some_and(|check| check.problem.is_empty())
+            && self.nodes.iter().all(|node| node.destination_failure.is_none())
+            && self.group_nodes(|node| node.recipients).len() <= 1
+    }
+
+    /// Returns what is wrong with the contents of the destination, or with the keys that they need.
+    fn backup_risks(&self) -> Vec<String> {
+        let mut risks = Vec::new();
+        match self.backup_check {
+            _ if !self.has_backup_log => risks.push("the first backup is not written yet".to_owned()),
+            None => risks.push("no leader has verified the newest backup and its log yet".to_owned()),
+            Some(check) if check.problem.is_empty() => {}
+            Some(check) => risks.push(format!("a restore could lose keys: {}", check.problem)),
+        }
+        risks.extend(self.backup_check.into_iter().flat_map(|check| check.warnings.iter().cloned()));
+        let groups: Vec<String> = self.group_nodes(|node| node.recipients).into_values().collect();
+        if groups.len() > 1 {
+            risks.push(format!(
+                "the nodes encrypt backups to different recipients ({}), so your backup key may not decrypt them: \
+                 set the same `backup.recipients` on every node",
+                groups.join("; ")
+            ));
+        }
+        risks
     }
 
     fn risks(&self) -> Vec<String> {
@@ -108,9 +154,7 @@ impl ClusterFacts<'_> {
                         `[backup]` on every node";
             risks.push(text.to_owned());
         } else {
-            if !self.has_backup_log {
-                risks.push("the first backup is not written yet".to_owned());
-            }
+            risks.extend(self.backup_risks());
             let lacking = self.group_nodes(|node| node.placement?.destination_site.is_none().then_some(()));
             risks.extend(lacking.values().map(|nodes| format!("no backup destination is configured on {nodes}")));
         }
@@ -159,7 +203,8 @@ mod tests {
     const LOST: SiteRecovery = SiteRecovery::None;
 
     /// Assesses nodes that are separated by commas. Each has its site (`?` if unknown), then any of `learner`, `down`,
-    /// `failing`, `backup=SITE` and `seal=SITE`. `all` is added to every node, and may have `new` and `stalled`.
+    /// `failing`, `rekeyed`, `backup=SITE` and `seal=SITE`. `all` is added to every node, and may have `new`,
+    /// `stalled`, `unchecked`, `damaged` and `undeletable`.
     fn assess(nodes: &str, all: &str) -> Survival {
         assess_with(nodes, all, |facts| facts.survival())
     }
@@ -178,13 +223,19 @@ mod tests {
             is_voter: !words.contains(&"learner"),
             is_healthy: !words.contains(&"down"),
             destination_failure: words.contains(&"failing").then_some("no log"),
+            recipients: Some(if words.contains(&"rekeyed") { b"b".as_slice() } else { b"a".as_slice() }),
         });
         let nodes: Vec<_> = nodes.collect();
         let majority = nodes.iter().filter(|node| node.is_voter).count() / 2 + 1;
+        let check = BackupCheck {
+            problem: if all.contains("damaged") { "`b` does not verify".to_owned() } else { String::new() },
+            warnings: all.contains("undeletable").then(|| "cannot delete".to_owned()).into_iter().collect(),
+        };
         judge(&ClusterFacts {
             nodes,
             majority,
             has_backup_log: !all.contains("new"),
+            backup_check: (!all.contains("unchecked")).then_some(&check),
             is_stalled: all.contains("stalled"),
         })
     }
@@ -199,6 +250,10 @@ mod tests {
             ("a, a, a down", "backup=s3", 0, Restore),
             ("a, a, a", "backup=s3 new", 1, LOST),
             ("a, a, a failing", "backup=s3", 1, LOST),
+            ("a, a, a", "backup=s3 unchecked", 1, LOST),
+            ("a, a, a", "backup=s3 damaged", 1, LOST),
+            ("a, a, a rekeyed", "backup=s3", 1, LOST),
+            ("a, a, a", "backup=s3 undeletable", 1, Restore),
             ("a, a, a, b learner", "", 1, Promotion),
             ("a, a, a, b learner down", "backup=a", 1, LOST),
             ("a, a, a, b learner down", "backup=b", 1, Restore),
@@ -225,6 +280,7 @@ mod tests {
             ("a", "", 0, LOST),
             ("a, a, a down", "", 1, LOST),
             ("a, a, a failing", "backup=s3 new", 1, Restore),
+            ("a, a, a rekeyed", "backup=s3 damaged", 1, Restore),
             ("a, b, c down", "", 1, Automatic),
         ] {
             let planned = assess_with(nodes, all, |facts| facts.planned_survival());
@@ -239,11 +295,14 @@ mod tests {
 
     #[test]
     fn risks_name_their_cause() {
-        let cases: [(&str, &str, &[&str]); 8] = [
+        let cases: [(&str, &str, &[&str]); 11] = [
             ("a, b, c", "backup=s3", &[]),
             ("a, ?", "seal=a backup=s3", &[]),
             ("a", "new", &["every key since the last manual backup: run `chancery backup keygen"]),
             ("a", "backup=s3 new", &["first backup is not written"]),
+            ("a", "backup=s3 unchecked", &["no leader has verified"]),
+            ("a", "backup=s3 damaged undeletable", &["could lose keys: `b` does not verify", "cannot delete"]),
+            ("a, a rekeyed, a", "backup=s3", &["different recipients (node-1, node-3; node-2)"]),
             ("a, b", "backup=b", &["destination is in site `b`"]),
             ("a backup=s3, a, a", "", &["no backup destination is configured on node-2, node-3"]),
             ("a failing, a, a failing", "backup=s3 stalled", &["nothing can be", "fails on node-1, node-3: no log"]),

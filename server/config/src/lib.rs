@@ -62,8 +62,8 @@ pub use self::raft::{RaftConfig, RaftSettings};
 const LOG_LEVEL_DEFAULT: &str =
     "info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,chunked_wal=warn,raft_log=warn,sled=warn";
 
-/// Default number of scheduled backups to keep.
-const BACKUP_KEEP_DEFAULT: usize = 7;
+/// Default for how far back a restore can go.
+const BACKUP_RETENTION_DEFAULT: Duration = Duration::from_hours(7 * 24);
 
 /// Default interval between scheduled backups.
 const BACKUP_INTERVAL_DEFAULT: Duration = Duration::from_hours(6);
@@ -188,7 +188,9 @@ pub struct BackupSettings {
     pub site: Option<String>,
     /// Interval between scheduled backups, for example `6h`. At least one minute.
     pub every: Option<String>,
-    /// Number of scheduled backups to keep.
+    /// How far back a restore can go, for example `7d`. At least `every`.
+    pub retention: Option<String>,
+    /// Was replaced by `retention`. It is read only for an error that says so.
     pub keep: Option<usize>,
 }
 
@@ -304,8 +306,8 @@ pub struct BackupConfig {
     pub site: Option<String>,
     /// Interval between scheduled backups.
     pub interval: Duration,
-    /// Number of scheduled backups to keep.
-    pub keep: usize,
+    /// How far back a restore can go.
+    pub retention: Duration,
 }
 
 impl BackupConfig {
@@ -428,6 +430,11 @@ impl Settings {
 
 impl BackupSettings {
     fn resolve(self, data_dir: &Path) -> Result<BackupConfig, String> {
+        if self.keep.is_some() {
+            let text = "`keep` was replaced by `retention`, which is an age such as `7d`: remove `keep` and \
+                        `CHANCERY_BACKUP_KEEP`, and set `retention` to `keep` times `every`";
+            return Err(text.to_owned());
+        }
         let parse = |text: &String| {
             Recipient::parse(text).map_err(|reason| format!("`recipients`: `{}`: {reason}", abbreviate(text)))
         };
@@ -438,6 +445,7 @@ impl BackupSettings {
         let recipients = recipients.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
         check_same_type(&recipients).map_err(|reason| format!("`recipients`: {reason}"))?;
         let every = self.every.as_deref().map(parse_interval).transpose()?;
+        let retention = parse_duration("retention", self.retention.as_deref())?.map(Millis::to_std);
         let bucket = S3Location::resolve(self.url.as_deref(), self.endpoint, self.region, self.ca_file)?;
         if bucket.is_some() && self.dir.is_some() {
             return Err("`dir` and `url` are both set: remove one".to_owned());
@@ -446,19 +454,19 @@ impl BackupSettings {
         if has_destination && recipients.is_empty() {
             return Err("`dir` and `url` require `recipients`: generate one with `chancery backup keygen`".to_owned());
         }
-        if !has_destination && (every.is_some() || self.keep.is_some() || self.site.is_some()) {
-            return Err("`every`, `keep` and `site` apply only to a destination: set `dir` or `url`".to_owned());
+        if !has_destination && (every.is_some() || retention.is_some() || self.site.is_some()) {
+            return Err("`every`, `retention` and `site` apply only to a destination: set `dir` or `url`".to_owned());
         }
         if self.dir.as_ref().is_some_and(|dir| files::is_inside(dir, data_dir)) {
             return Err("`dir` is inside the data directory: use a directory that all nodes share".to_owned());
         }
-        let keep = self.keep.unwrap_or(BACKUP_KEEP_DEFAULT);
-        if keep == 0 {
-            return Err("`keep` must be at least 1".to_owned());
-        }
         let site = self.site.map(parse_site).transpose()?;
         let interval = every.unwrap_or(BACKUP_INTERVAL_DEFAULT);
-        Ok(BackupConfig { recipients, dir: self.dir, bucket, site, interval, keep })
+        let retention = retention.unwrap_or(BACKUP_RETENTION_DEFAULT.max(interval));
+        if retention < interval {
+            return Err("`retention` is shorter than `every`: raise it, for example to `7d`".to_owned());
+        }
+        Ok(BackupConfig { recipients, dir: self.dir, bucket, site, interval, retention })
     }
 }
 
@@ -647,7 +655,8 @@ mod tests {
             ("console = { enabled = false, url = 'https://a.example' }", "`enabled` is false"),
             (&format!("{recipients}\nbackup.site = 'a'"), "set `dir` or `url`"),
             ("backup.url = 's3://bucket/b'", "require `recipients`"),
-            ("backup.keep = 3", "set `dir` or `url`"),
+            ("backup.retention = '7d'", "set `dir` or `url`"),
+            ("backup.keep = 3", "replaced by `retention`"),
             (
                 "signals.poll = [{ identity_provider = 'a', url = 'http://localhost', token_file = '/t', \
                  ca_file = '/c' }]",
@@ -712,7 +721,7 @@ mod tests {
         assert!(tracing.sample_ratio.is_some() && tracing.headers_file.is_some() && tracing.ca_file.is_some());
         assert!(tracing.key.is_some() && tracing.resolve().is_ok());
         assert!(connections.max.is_some() && connections.per_address.is_some());
-        assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
+        assert!(backup.dir.is_some() && backup.every.is_some() && backup.retention.is_some());
         assert!(backup.clone().resolve(Path::new("/d")).is_ok_and(|backup| !backup.recipients.is_empty()));
         assert!(compliance.every.is_some() && compliance.resolve().is_ok());
         assert!(acme.dns_resolvers.is_some() && acme.http_port.is_some() && acme.allowed_networks.is_some());
@@ -749,7 +758,7 @@ mod tests {
         };
         let complete = resolved(&format!("recipients = [\"{recipient}\"]\ndir = \"/b\"\nevery = \"6h\"\n"));
         let complete = complete.expect("resolves");
-        assert_eq!((complete.interval, complete.keep), (Duration::from_hours(6), 7));
+        assert_eq!((complete.interval, complete.retention), (Duration::from_hours(6), Duration::from_hours(168)));
         assert_eq!(complete.recipients.len(), 1);
         for invalid in [
             "every = \"6h\"\ndir = \"/b\"\n".to_owned(),
@@ -758,7 +767,7 @@ mod tests {
             format!("dir = \"/b\"\nevery = \"6\"\nrecipients = [\"{recipient}\"]\n"),
             "recipients = [\"age1nobody\"]\n".to_owned(),
             format!("recipients = ['{recipient}', '{}']\n", crypto::recipients::Identity::generate().recipient()),
-            "keep = 0\n".to_owned(),
+            format!("dir = '/b'\nretention = '7m'\nrecipients = ['{recipient}']\n"),
         ] {
             assert!(matches!(resolved(&invalid), Err(ConfigError::Section { section: "[backup]", .. })), "{invalid}");
         }

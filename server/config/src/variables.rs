@@ -52,6 +52,7 @@ impl Settings {
         env.read("CHANCERY_BACKUP_DIR", &mut self.backup.dir)?;
         env.read("CHANCERY_BACKUP_URL", &mut self.backup.url)?;
         env.read("CHANCERY_BACKUP_EVERY", &mut self.backup.every)?;
+        env.read("CHANCERY_BACKUP_RETENTION", &mut self.backup.retention)?;
         env.parse("CHANCERY_BACKUP_KEEP", &mut self.backup.keep, NUMBER)?;
         env.read("CHANCERY_BACKUP_SITE", &mut self.backup.site)?;
         env.read("CHANCERY_COMPLIANCE_EVERY", &mut self.compliance.every)?;

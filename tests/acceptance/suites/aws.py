@@ -84,15 +84,15 @@ class S3Storage(unittest.TestCase):
             url = f"s3://{s3.bucket}/backups"
             cluster.env |= s3.credentials | {"AWS_ENDPOINT_URL": s3.endpoint, "NO_PROXY": "*"}
             bucket = {"url": url, "endpoint": s3.endpoint, "region": seaweedfs.REGION}
-            cluster.config = cluster.backup_config(**bucket, every="1m", keep=1)
+            cluster.config = cluster.backup_config(**bucket, every="1m", retention="1m")
             cluster.form()
             for key in ("orders", "early", "late"):
                 cli("key", "create", key)
 
-            step("the leader keeps only the newest backup, and the log after it")
+            step("the leader deletes a backup and its log once the next is a minute old")
             first_segment = min(key for key in s3.keys() if key.endswith(".chylog"))
             first_backup = min(wait_for("a backup", lambda: names(cluster)))
-            wait_for("its replacement", lambda: len(found := names(cluster)) == 1 and first_backup not in found)
+            wait_for("its deletion", lambda: first_backup not in names(cluster), timeout=300)
             wait_for("the deletion of the log before it", lambda: first_segment not in s3.keys())
 
             step("the log continues after a restart of every node")

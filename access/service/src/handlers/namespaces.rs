@@ -155,7 +155,11 @@ impl Query<AccessFeature> for wire::GetNamespaceRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::Namespace, Detail), Refusal> {
-        Ok((namespace_response_with_receipt(&context.state, &resource_name::namespace(&self.name)?)?, Detail::new()))
+        let mut response = namespace_response_with_receipt(&context.state, &resource_name::namespace(&self.name)?)?;
+        if let Some(receipt) = &mut response.receipt {
+            context.unsealed.add_destination_copies(&context.state, receipt);
+        }
+        Ok((response, Detail::new()))
     }
 }
 

@@ -38,7 +38,24 @@ fn receipt_text(wire: &kms::DestructionReceipt) -> String {
         table_time(wire.backup_cutoff_time.as_ref()),
         wire.root_epoch
     ));
+    lines.extend(destination_text(wire).map(|text| format!("  {text}")));
     lines.join("\n")
+}
+
+/// Says whether the backup destination still holds the key material, if the receipt has that.
+fn destination_text(wire: &kms::DestructionReceipt) -> Option<String> {
+    Some(match wire.destination_state() {
+        kms::DestinationState::Unspecified => return None,
+        kms::DestinationState::Unknown => "the backup destination was not checked".to_owned(),
+        kms::DestinationState::Due => format!(
+            "those in the backup destination are due to be deleted by {}",
+            table_time(wire.destination_due_time.as_ref())
+        ),
+        kms::DestinationState::Held => {
+            "those in the backup destination have no date of deletion: an admin can check `chancery status`".to_owned()
+        }
+        kms::DestinationState::Deleted => "the backup destination no longer lists any of them".to_owned(),
+    })
 }
 
 /// Formats version numbers as ranges, such as `v1` or `v1 to v3, v7`.
@@ -83,13 +100,16 @@ mod tests {
             erased: false,
             backup_cutoff_time: time(60),
             root_epoch: 1,
+            destination_state: kms::DestinationState::Due.into(),
+            destination_due_time: time(7 * 86_400),
         };
         expect_test::expect![[r#"
             destroyed v1 to v3, v7 at 1970-01-01T00:01Z (log index 41)
               node-1  erased up to log index 44 at 1970-01-01T00:02Z
               node-2  still has the key material on disk, wrapped and encrypted, until 1970-01-02T00:01Z at the latest
               node-3  was removed before erasing the key material: erase or destroy its disk
-              backups taken before 1970-01-01T00:01Z may contain the key material, wrapped under root key epochs up to 1"#]]
+              backups taken before 1970-01-01T00:01Z may contain the key material, wrapped under root key epochs up to 1
+              those in the backup destination are due to be deleted by 1970-01-08T00:00Z"#]]
         .assert_eq(&receipt_text(&wire));
     }
 }

@@ -9,6 +9,7 @@ nodes' Services, the agents' service account and the ConfigMap that it creates f
 {{- fail "set exactly one of seal.existingSecret and seal.awskms.keyId" }}
 {{- end }}
 {{- if not .Values.backup.recipients }}{{ fail "set backup.recipients to a key from `backup keygen`" }}{{ end }}
+{{- if .Values.backup.keep }}{{ fail "replace backup.keep with backup.retention, which is an age such as 7d" }}{{ end }}
 {{- if eq (empty .Values.backup.url) (empty .Values.backup.existingClaim) }}
 {{- fail "set exactly one of backup.url and backup.existingClaim" }}
 {{- end }}
@@ -158,7 +159,7 @@ type = "awskms"
 {{- end }}
 
 [backup]
-{{- include "chancery.settings" (pick .Values.backup "recipients" "url" "site" "every" "keep") }}
+{{- include "chancery.settings" (pick .Values.backup "recipients" "url" "site" "every" "retention") }}
 {{- include "chancery.settings" (ternary (dict "dir" "/backups") $s3 (empty .Values.backup.url)) }}
 
 [console]

@@ -109,7 +109,8 @@ async fn leader_writes_the_backup_that_every_node_lists() {
     let list = || async { client.backups().list(wire::ListBackupsRequest::default()).await.expect("lists") };
     wait_until("the first backup", || async { !list().await.backups.is_empty() }).await;
     let response = list().await;
-    assert_eq!((response.retain_count, response.recipients), (7, vec![identity.recipient().to_string()]));
+    assert_eq!(response.retention.map(|retention| retention.seconds), Some(7 * 86_400));
+    assert_eq!(response.recipients, [identity.recipient().to_string()]);
     let name = response.backups.first().map(|backup| backup.name.clone()).expect("a backup should be listed");
     let path = dir.path().join(name);
     let verified = backup::verify(&path, &[identity], &[], &mut |_| {}).expect("verify should succeed");

@@ -518,9 +518,9 @@ async fn learner_in_another_site_protects_and_is_promoted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn new_recipient_starts_a_backup_and_old_segments_expire() {
+async fn new_recipient_starts_a_backup_that_displaces_nothing() {
     let destination = Destination::new();
-    let settings = BackupSettings { keep: Some(1), ..destination.settings() };
+    let settings = destination.settings();
     let (mut cluster, client) = start(settings.clone()).await;
     cluster.stop(0).await;
     let old_backups = destination.list("chybackup");
@@ -531,10 +531,9 @@ async fn new_recipient_starts_a_backup_and_old_segments_expire() {
     cluster.set_backup(0, BackupSettings { recipients: Some(recipients), ..settings });
     cluster.start(0).await;
     create_key(&client, "late").await;
-    assert!(old_segments.len() > 1, "{old_segments:?}");
-    wait_until("the old log to expire", async || !destination.list("chylog").contains(&old_segments[0])).await;
     let backups = destination.list("chybackup");
-    assert!(backups.len() == 1 && backups != old_backups, "{backups:?}");
+    assert!(backups.len() > old_backups.len() && backups.starts_with(&old_backups), "{backups:?}");
+    assert!(destination.list("chylog").starts_with(&old_segments));
 
     let options =
         DrillOptions { source: Some(destination.dir()), config: None, identities: vec![added], pinned: vec![] };

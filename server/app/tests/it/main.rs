@@ -17,6 +17,7 @@ mod audit_sinks;
 mod authorization_matrix;
 mod aws_kms_api;
 mod aws_operations;
+mod backup_contents;
 mod backup_copy;
 mod backup_histories;
 mod backup_restore;

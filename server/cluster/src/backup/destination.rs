@@ -13,32 +13,20 @@ use kernel::common::bucket::{Bucket, ObjectStart};
 use tempfile::TempPath;
 use types::ClusterId;
 
-use super::log_store::LogStore;
-use super::read::front;
+use super::read::{FRONT_BYTES_MAX, StreamInspector, front};
 use super::store::StoredBackup;
 use super::write::HashingWriter;
-use super::{BackupError, MANIFEST_BYTES_MAX, Manifest, inspect, store};
+use super::{BackupError, Manifest, inspect, store};
 
 /// The end of every backup's name.
 const SUFFIX: &str = ".chybackup";
 /// The file in the data directory that holds a backup until it is uploaded.
 const UPLOAD_FILE: &str = "upload.chybackup-partial";
-/// Maximum length of the magic, the manifest's length and the manifest.
-const FRONT_BYTES_MAX: u64 = 12 + MANIFEST_BYTES_MAX as u64;
 
 /// A directory or an S3 prefix with backups.
 pub(crate) enum Destination {
     Directory(PathBuf),
     Bucket { bucket: Bucket, url: PathBuf },
-}
-
-/// The backups that a cluster's leaders wrote.
-#[derive(Default)]
-pub(crate) struct ScheduledBackups {
-    /// Their names and manifests, latest in the log first.
-    pub(crate) readable: Vec<(String, Manifest)>,
-    /// The name of one that could not be read, if any.
-    unreadable: Option<String>,
 }
 
 /// Lists the backups in a directory or under an `s3://bucket/prefix` URL, latest in the log first. Blocks. Reads
@@ -136,7 +124,7 @@ impl Destination {
             Self::Directory(dir) => return names.iter().map(|name| store::describe(dir, name.clone())).collect(),
             Self::Bucket { bucket, url, .. } => (bucket, url),
         };
-        let mut starts = bucket.read_each(names, FRONT_BYTES_MAX).unwrap_or_default().into_iter();
+        let mut starts = bucket.read_each(names, FRONT_BYTES_MAX as u64).unwrap_or_default().into_iter();
         let describe = |name: &String| match starts.next() {
             Some(Ok(ObjectStart { bytes, size })) => {
                 let manifest = front(&mut io::Cursor::new(bytes), url).ok().map(|(_, manifest)| manifest);
@@ -168,56 +156,23 @@ impl Destination {
         result.map(|()| name)
     }
 
-    /// Deletes all but `retain_count` scheduled backups of the cluster, and the segments that only the deleted ones
-    /// needed. `current` is the newest that is kept; later ones are left alone. Returns the number of deleted backups.
-    ///
-    /// A damaged file does not count, and is deleted only if it is older than all the backups that are kept. In S3,
-    /// every backup counts: each was compared after its upload.
-    pub(crate) fn prune(&self, current: &Manifest, retain_count: usize) -> Result<usize, BackupError> {
-        let cluster = current.cluster().ok_or_else(|| BackupError::Damaged("invalid cluster ID".to_owned()))?;
-        let ScheduledBackups { readable, unreadable } = self.scheduled_backups(cluster)?;
-        if let Some(name) = unreadable {
-            return Err(BackupError::Failed(format!("cannot read `{name}`, which may need a part of the log")));
-        }
-        let mut kept = 1;
-        let mut removed = 0;
-        let mut log_start = current.log_sequence;
-        for (name, manifest) in readable.into_iter().filter(|(_, other)| other.position() < current.position()) {
-            let path = self.path().join(&name);
-            if kept >= retain_count {
-                match self {
-                    Self::Directory(_) => fs::remove_file(&path).and_then(|()| File::open(self.path())?.sync_all()),
-                    Self::Bucket { bucket, .. } => bucket.delete(&name),
-                }
-                .map_err(BackupError::io(&path))?;
-                removed += 1;
-                continue;
-            }
-            log_start = log_start.min(manifest.log_sequence);
-            if matches!(self, Self::Bucket { .. }) || inspect(&path, &mut |_| {}).is_ok() {
-                kept += 1;
-            } else {
-                tracing::error!(name, "a backup is damaged, and does not count toward retention");
-            }
-        }
-        // The last segment of `current` stays. It can be the head, which shows that the log is complete.
-        LogStore::open(self, cluster).delete_before(log_start.saturating_add(1).min(current.log_sequence))?;
-        Ok(removed)
+    /// Reads a whole backup, checks its structure and signature, and returns its manifest. Needs no local disk space.
+    pub(crate) fn inspect(&self, name: &str) -> Result<Manifest, BackupError> {
+        let path = self.path().join(name);
+        let Self::Bucket { bucket, .. } = self else { return Ok(inspect(&path, &mut |_| {})?.manifest) };
+        let mut inspector = StreamInspector::new(&path);
+        bucket.download(name, &mut inspector).map_err(BackupError::io(&path))?;
+        inspector.finish()
     }
 
-    /// Returns the backups that the cluster's leaders wrote.
-    pub(crate) fn scheduled_backups(&self, cluster: ClusterId) -> Result<ScheduledBackups, BackupError> {
-        let mut backups = ScheduledBackups::default();
-        for StoredBackup { name, bytes, manifest } in self.latest_first()? {
-            match manifest {
-                Some(manifest) if manifest.cluster() == Some(cluster) && name == store::backup_file_name(&manifest) => {
-                    backups.readable.push((name, manifest));
-                }
-                None if bytes == 0 && name.starts_with("chancery-") => backups.unreadable = Some(name),
-                _ => {}
-            }
-        }
-        Ok(backups)
+    /// Deletes a backup.
+    pub(crate) fn delete(&self, name: &str) -> Result<(), BackupError> {
+        let path = self.path().join(name);
+        let deleted = match self {
+            Self::Directory(dir) => fs::remove_file(&path).and_then(|()| File::open(dir)?.sync_all()),
+            Self::Bucket { bucket, .. } => bucket.delete(name),
+        };
+        deleted.map_err(BackupError::io(&path))
     }
 
     /// Returns whether there is any backup of the cluster, also one that an admin put here.

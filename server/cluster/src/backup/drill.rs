@@ -9,6 +9,7 @@ use kernel::keystore::keyring::{Keyring, namespace_kek};
 use state::State;
 use types::SpkiHash;
 
+use super::inventory::Inventory;
 use super::replay::ReplayOptions;
 use super::source::Source;
 use super::verify::{check_material, cluster_signer};
@@ -40,6 +41,8 @@ pub struct DrillReport {
     pub subjects: u64,
     /// Number of certificate issuers' keys that were unwrapped.
     pub issuer_keys: u64,
+    /// The names of the backups of histories that a restore abandoned. They may have keys that this state lacks.
+    pub abandoned_backups: Vec<String>,
 }
 
 /// Runs a drill. Blocks.
@@ -59,7 +62,11 @@ pub fn drill(options: &DrillOptions) -> Result<DrillReport, BackupError> {
         certificate_issuers::load(&keyring, &state, &version.key)?;
         issuer_keys += u64::from(version.key.hsm_key.is_none());
     }
+    let first_own_sequence = replay.state.log_history().first_own_sequence;
+    let inventory = Inventory::new(source.destination().latest_first()?, replay.cluster(), (u64::MAX, u64::MAX));
+    let abandoned = inventory.backups.into_iter().filter(|backup| backup.is_abandoned(first_own_sequence));
     Ok(DrillReport {
+        abandoned_backups: abandoned.map(|backup| backup.name).collect(),
         verified: backup.verified,
         replay: replay.report(),
         versions: check_material(&state, &keyring)?,

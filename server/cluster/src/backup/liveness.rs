@@ -11,8 +11,10 @@ use state::State;
 use tokio::runtime::Handle;
 use transport::tls::Identity;
 
-use super::BackupError;
 use super::log_store::LogStore;
+use super::segment::Segment;
+use super::source::Source;
+use super::{BackupError, DrillOptions, InspectedBackup};
 use crate::trust_document::fetch_trust_statement;
 
 /// A leader writes a segment at least this often.
@@ -62,4 +64,35 @@ pub(crate) fn check_none_responds<'a>(
         Some(address) => Err(BackupError::StillRunning(format!("its node at {address} responds"))),
         None => Ok(()),
     }
+}
+
+/// Waits for the cluster that signed `backup` to add a segment to the log that a drill has read. Returns false if it
+/// adds none within `timeout`. Blocks.
+///
+/// # Errors
+/// Fails if the destination cannot be read.
+pub fn wait_for_segment(
+    options: &DrillOptions,
+    backup: &InspectedBackup,
+    timeout: Duration,
+) -> Result<bool, BackupError> {
+    let Some(cluster) = backup.manifest.cluster() else { return Ok(false) };
+    let source = Source::open(options.source.as_deref(), options.config.as_ref())?;
+    let log = LogStore::open(source.destination(), cluster);
+    let first = backup.manifest.log_sequence;
+    let mut last = log.list(first)?.pop().unwrap_or(first);
+    let started = Instant::now();
+    while started.elapsed() < timeout {
+        std::thread::sleep(POLL_INTERVAL);
+        let Some(newest) = log.list(last.saturating_add(1))?.pop() else { continue };
+        let is_from_cluster = |(sequence, bytes): &(u64, Vec<u8>)| {
+            Segment::parse(bytes, cluster, *sequence)
+                .is_ok_and(|segment| segment.signer == backup.cluster_key_hash && segment.header.entries.is_some())
+        };
+        if log.read(&[newest])?.iter().any(is_from_cluster) {
+            return Ok(true);
+        }
+        last = newest;
+    }
+    Ok(false)
 }

@@ -11,7 +11,7 @@ use types::ClusterId;
 use super::BackupError;
 use super::destination::Destination;
 use super::read::open_nonblocking;
-use super::segment::{SEGMENT_BYTES_MAX, Segment};
+use super::segment::{Header, SEGMENT_BYTES_MAX, peek_header};
 
 /// The end of every segment's name.
 const SUFFIX: &str = ".chylog";
@@ -19,10 +19,13 @@ const SUFFIX: &str = ".chylog";
 const PARTIAL_PREFIX: &str = ".partial-";
 /// The age at which such a file counts as left by a crash.
 const PARTIAL_AGE_MAX: Duration = Duration::from_hours(1);
+/// Number of headers that are read at once.
+const HEADER_BATCH: usize = 16;
+/// This much of a segment's start includes its header.
+const HEADER_READ_BYTES: u64 = 8 << 10;
 
 /// The directory or S3 prefix with a cluster's segments.
 pub(crate) struct LogStore {
-    cluster: ClusterId,
     /// The directory, or the URL of the prefix.
     path: PathBuf,
     bucket: Option<Bucket>,
@@ -33,8 +36,8 @@ impl LogStore {
     pub(crate) fn open(destination: &Destination, cluster: ClusterId) -> Self {
         let relative = format!("log/{}", cluster.to_hex());
         let path = destination.path().join(&relative);
-        let Destination::Bucket { bucket, .. } = destination else { return Self { cluster, path, bucket: None } };
-        Self { cluster, path, bucket: Some(bucket.below(&relative)) }
+        let Destination::Bucket { bucket, .. } = destination else { return Self { path, bucket: None } };
+        Self { path, bucket: Some(bucket.below(&relative)) }
     }
 
     /// Returns the path or URL of a segment.
@@ -58,13 +61,31 @@ impl LogStore {
 
     /// Reads the objects that exist among `sequences`. One that is too large to be a segment is cut short.
     pub(crate) fn read(&self, sequences: &[u64]) -> Result<Vec<(u64, Vec<u8>)>, BackupError> {
+        self.read_starts(sequences, SEGMENT_BYTES_MAX)
+    }
+
+    /// Reads the unverified headers of the first few objects from `first` on. A damaged object has none. The log is
+    /// listed only if there is no object near `first`.
+    pub(crate) fn read_headers_from(&self, first: u64) -> Result<Vec<(u64, Option<Header>)>, BackupError> {
+        let near: Vec<u64> = (first..=u64::MAX).take(HEADER_BATCH).collect();
+        let mut starts = self.read_starts(&near, HEADER_READ_BYTES)?;
+        if starts.is_empty() {
+            let mut listed = self.list(first)?;
+            listed.truncate(HEADER_BATCH);
+            starts = self.read_starts(&listed, HEADER_READ_BYTES)?;
+        }
+        Ok(starts.into_iter().map(|(sequence, start)| (sequence, peek_header(&start))).collect())
+    }
+
+    /// Reads up to `limit` bytes of the objects that exist among `sequences`.
+    fn read_starts(&self, sequences: &[u64], limit: u64) -> Result<Vec<(u64, Vec<u8>)>, BackupError> {
         let results: Vec<io::Result<Vec<u8>>> = match &self.bucket {
             Some(bucket) => {
                 let names: Vec<String> = sequences.iter().copied().map(object_name).collect();
-                let objects = bucket.read_each(&names, SEGMENT_BYTES_MAX).map_err(BackupError::io(&self.path))?;
+                let objects = bucket.read_each(&names, limit).map_err(BackupError::io(&self.path))?;
                 objects.into_iter().map(|object| object.map(|object| object.bytes.into())).collect()
             }
-            None => sequences.iter().map(|sequence| read_file(&self.locate(*sequence))).collect(),
+            None => sequences.iter().map(|sequence| read_file(&self.locate(*sequence), limit)).collect(),
         };
         let mut objects = Vec::new();
         for (&sequence, result) in sequences.iter().zip(results) {
@@ -105,23 +126,18 @@ impl LogStore {
         }
     }
 
-    /// Deletes the segments before `end`, oldest first. Generation markers stay, because a superseded leader could
-    /// otherwise write its next segment under the marker's name.
-    pub(crate) fn delete_before(&self, end: u64) -> Result<(), BackupError> {
-        let is_marker = |(sequence, bytes): &(u64, Vec<u8>)| {
-            Segment::parse(bytes, self.cluster, *sequence).is_ok_and(|segment| segment.header.entries.is_none())
+    /// Deletes a segment.
+    pub(crate) fn delete(&self, sequence: u64) -> Result<(), BackupError> {
+        let path = self.locate(sequence);
+        let deleted = match &self.bucket {
+            Some(bucket) => bucket.delete(&object_name(sequence)),
+            None => fs::remove_file(&path),
         };
-        for sequence in self.list(0)?.into_iter().take_while(|sequence| *sequence < end) {
-            if self.read(&[sequence])?.iter().any(is_marker) {
-                continue;
-            }
-            let path = self.locate(sequence);
-            let deleted = match &self.bucket {
-                Some(bucket) => bucket.delete(&object_name(sequence)),
-                None => fs::remove_file(&path),
-            };
-            deleted.map_err(BackupError::io(&path))?;
-        }
+        deleted.map_err(BackupError::io(&path))
+    }
+
+    /// Removes the files that a crash left half written.
+    pub(crate) fn remove_partial_files(&self) -> Result<(), BackupError> {
         if self.bucket.is_none() {
             remove_abandoned_files(&self.path).map_err(BackupError::io(&self.path))?;
         }
@@ -152,10 +168,10 @@ fn remove_abandoned_files(dir: &Path) -> io::Result<()> {
 }
 
 /// Reads a segment. Anything other than a regular file, such as a symbolic link, reads as empty, which is invalid.
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+fn read_file(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if fs::symlink_metadata(path)?.is_file() {
-        open_nonblocking(path)?.take(SEGMENT_BYTES_MAX).read_to_end(&mut bytes)?;
+        open_nonblocking(path)?.take(limit).read_to_end(&mut bytes)?;
     }
     Ok(bytes)
 }

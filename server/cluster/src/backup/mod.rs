@@ -8,6 +8,9 @@
 //! holds its objects, and `log_end` compares the newest with a node's state. `log_ownership` decides what the node
 //! then does, and `last_run` tells whether it may be a clone.
 //!
+//! `inventory` sorts the backups in a destination, `verifier` checks the newest and its log, and `retention` chooses
+//! what to delete.
+//!
 //! For a restore, `source` chooses the backup, `replay` applies the log, `comparison` lists what a surviving node and
 //! the destination each lack, `clock_check` checks the clock, `liveness` checks that the old cluster has stopped, and
 //! `generation` starts the next cluster generation. Nothing here needs a running node: `prepared_backup` takes a
@@ -21,6 +24,7 @@ mod drill;
 mod error;
 pub mod fuzzing;
 pub(crate) mod generation;
+pub(crate) mod inventory;
 pub(crate) mod last_run;
 pub(crate) mod liveness;
 pub(crate) mod log_end;
@@ -30,12 +34,14 @@ pub mod manifest;
 pub(crate) mod probe;
 mod read;
 pub(crate) mod replay;
+pub(crate) mod retention;
 mod section;
 pub(crate) mod segment;
 pub(crate) mod source;
 pub(crate) mod store;
 #[doc(hidden)]
 pub mod synthetic_log;
+pub(crate) mod verifier;
 pub(crate) mod verify;
 pub(crate) mod write;
 
@@ -47,6 +53,7 @@ use crypto::LockedSecret;
 pub use destination::{download, list};
 pub use drill::{DrillOptions, DrillReport, drill};
 pub use error::BackupError;
+pub use liveness::wait_for_segment;
 pub use manifest::Manifest;
 pub use read::{InspectedBackup, inspect};
 pub use replay::{MissingChange, RejectedObject, ReplayReport};

@@ -2,7 +2,7 @@
 //! §4).
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
@@ -26,6 +26,8 @@ use super::{
 const HEAD_BYTES_MAX: u64 = 16 << 20;
 /// Length of the signed part of the trailer: two hashes and the body length.
 const HASHES_BYTES: usize = 72;
+/// Maximum length of the magic, the manifest's length and the manifest.
+pub(super) const FRONT_BYTES_MAX: usize = 12 + MANIFEST_BYTES_MAX as usize;
 
 /// A backup that is structurally complete and signed by the key that its manifest names.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -233,6 +235,66 @@ impl InspectedBackup {
         }
         let (probes, rest) = postcard::take_from_bytes(rest).map_err(|_| decode_error())?;
         if rest.is_empty() { Ok((roots, probes)) } else { Err(decode_error()) }
+    }
+}
+
+/// Makes the checks of [`inspect`] on a backup that is written to it.
+pub(super) struct StreamInspector<'a> {
+    path: &'a Path,
+    /// The bytes that are not hashed yet, because they may belong to the front or the trailer.
+    pending: Vec<u8>,
+    /// The hash of the front, and the manifest. `None` until enough bytes have arrived.
+    front: Option<Result<([u8; 32], Manifest), BackupError>>,
+    body: Sha256,
+    body_bytes: u64,
+}
+
+impl<'a> StreamInspector<'a> {
+    /// `path` names the backup in errors.
+    pub(super) fn new(path: &'a Path) -> Self {
+        Self { path, pending: Vec::new(), front: None, body: Sha256::new(), body_bytes: 0 }
+    }
+
+    /// Checks the trailer, and returns the manifest.
+    pub(super) fn finish(mut self) -> Result<Manifest, BackupError> {
+        let (front_sha256, manifest) = self.front.take().unwrap_or_else(|| self.take_front())?;
+        self.hash_body();
+        let trailer = self.pending.last_chunk::<TRAILER_BYTES>().filter(|trailer| trailer.ends_with(&END_MAGIC));
+        let trailer =
+            trailer.ok_or_else(|| damaged("the end marker is missing: the file is truncated or has trailing data"))?;
+        let body_sha256 = self.body.finish();
+        let hashes = [&front_sha256[..], &body_sha256[..], &self.body_bytes.to_be_bytes()].concat();
+        check_trailer(trailer, &hashes, &manifest)?;
+        Ok(manifest)
+    }
+
+    fn take_front(&mut self) -> Result<([u8; 32], Manifest), BackupError> {
+        let (bytes, manifest) = front(&mut self.pending.as_slice(), self.path)?;
+        self.pending.drain(..bytes.len());
+        Ok((crypto::hash::sha256(&bytes), manifest))
+    }
+
+    fn hash_body(&mut self) {
+        let length = self.pending.len().saturating_sub(TRAILER_BYTES);
+        self.body.update(self.pending.drain(..length).as_slice());
+        self.body_bytes = self.body_bytes.saturating_add(length as u64);
+    }
+}
+
+impl Write for StreamInspector<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.pending.extend_from_slice(bytes);
+        if self.front.is_none() && self.pending.len() >= FRONT_BYTES_MAX {
+            self.front = Some(self.take_front());
+        }
+        if self.front.is_some() {
+            self.hash_body();
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

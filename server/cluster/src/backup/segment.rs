@@ -150,6 +150,11 @@ impl<'a> Segment<'a> {
     }
 }
 
+/// Returns the header at the start of an object, without verifying it.
+pub(crate) fn peek_header(start: &[u8]) -> Option<Header> {
+    serde_json::from_slice(split_field(start.strip_prefix(&MAGIC)?)?.0).ok()
+}
+
 /// Encrypts the body of a segment.
 pub(crate) fn encrypt(recipients: &[Recipient], root: &Root, entries: &[EncodedEntry]) -> io::Result<Vec<u8>> {
     let mut body = recipients::encrypt(recipients, Vec::new())?;

@@ -46,6 +46,11 @@ impl Source {
         }
     }
 
+    /// Returns the directory or the prefix of a bucket.
+    pub(crate) const fn destination(&self) -> &Destination {
+        &self.destination
+    }
+
     /// Loads the named backup, or the newest that is intact, and follows the log after it. `on_progress` gets the
     /// number of bytes that were read of a backup.
     pub(crate) fn load<'a>(

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use audit::{Frontier, LogName};
 use config::{Config, SealKind, Settings};
@@ -22,11 +23,13 @@ use types::{
 };
 
 use super::destination::Destination;
+use super::inventory::Inventory;
 use super::log_store::LogStore;
 use super::manifest::BackupOrigin;
 use super::probe::Probe;
 use super::replay::{Replay, ReplayOptions, ReplayReport, TakeoverOptions};
 use super::segment::{self, EntryRange, Header, Segment, SegmentError};
+use super::verifier::{Expected, Verifier};
 use super::write::{BackupContent, write};
 use super::{BackupError, END_MAGIC, MAGIC, Manifest, RootKey, inspect, probe, store, verify};
 use crate::lifecycle::restore;
@@ -405,7 +408,7 @@ fn list_follows_the_log_and_not_the_clock() {
 }
 
 #[test]
-fn prune_keeps_the_latest_backups_of_the_cluster_and_their_log() {
+fn inventory_has_the_backups_of_the_cluster_in_log_order() {
     let cluster = TestCluster::new();
     let dir = tempfile::tempdir().expect("temp dir");
     let data_dir = tempfile::tempdir().expect("temp dir");
@@ -426,17 +429,18 @@ fn prune_keeps_the_latest_backups_of_the_cluster_and_their_log() {
             created_time_ms: START.0 - number * 1_000,
             ..cluster.manifest()
         });
-        let foreign = save(&Manifest { cluster_id: "07".repeat(16), ..cluster.manifest() });
-        let [_, _, third, fourth] = manifests.each_ref().map(save);
+        save(&Manifest { cluster_id: "07".repeat(16), ..cluster.manifest() });
+        let [first, second, third, fourth] = manifests.each_ref().map(save);
         let log = LogStore::open(&destination, CLUSTER);
         assert!((1..=5).all(|sequence| log.create(sequence, vec![1]).expect("creates")));
         assert!(!log.create(5, vec![2]).expect("finds the name taken"));
         destination.save(data_dir.path(), &cluster.manifest(), |out| out.write_all(b"torn")).expect_err("is not kept");
 
-        assert_eq!(destination.prune(&manifests[3], 2).expect("prunes"), 2);
-        let left = destination.names_newest_first().expect("lists");
-        assert_eq!(left, [foreign, third, fourth, "a.chybackup".to_owned()]);
-        assert_eq!(log.list(0).expect("lists"), [4, 5]);
+        destination.delete(&first).expect("deletes");
+        let inventory = Inventory::new(destination.latest_first().expect("lists"), CLUSTER, (1, 30));
+        let own: Vec<_> = inventory.backups.into_iter().map(|backup| backup.name).collect();
+        assert_eq!((own, inventory.ahead), (vec![second, third], vec![fourth]));
+        assert_eq!(inventory.invalid, ["a.chybackup"]);
         assert_eq!(log.read_newest(4).expect("reads"), Some((5, vec![1])), "a segment was replaced");
         assert!(names(data_dir.path()).is_empty(), "nothing stays on the local disk");
     }
@@ -455,35 +459,73 @@ fn backups_with_the_same_time_are_both_kept() {
 }
 
 #[test]
-fn damaged_backup_does_not_displace_intact_one() {
+fn streamed_backup_is_inspected_like_a_file() {
     let cluster = TestCluster::new();
-    let dir = tempfile::tempdir().expect("temp dir");
-    let all: Vec<_> = (0..4).map(|day| save_backup(&cluster, dir.path(), day)).collect();
-    let damaged = dir.path().join(&all[2]);
-    let mut bytes = std::fs::read(&damaged).expect("reads");
-    let last_of_body = bytes.len() - super::TRAILER_BYTES - 1;
-    bytes[last_of_body] ^= 1;
-    std::fs::write(&damaged, bytes).expect("writes");
-    let newest = store::describe(dir.path(), all[3].clone()).manifest.expect("is readable");
-    assert_eq!(Destination::Directory(dir.path().into()).prune(&newest, 2).expect("prunes"), 1);
-    assert_eq!(names(dir.path()), all[1..], "two intact backups and the damaged one remain");
+    let small = cluster.backup(|_| {});
+    let large = cluster.backup(|parts| parts.leaves.extend(vec![vec![0; 1_000]; 200]));
+    for bytes in [small, large] {
+        let inspect_stream = |bytes: &[u8]| {
+            let mut inspector = super::read::StreamInspector::new(Path::new("b"));
+            bytes.chunks(1_000).try_for_each(|chunk| io::Write::write_all(&mut inspector, chunk)).expect("writes");
+            inspector.finish()
+        };
+        assert_eq!(inspect_stream(&bytes).expect("verifies"), cluster.manifest());
+        for at in [0, 20, bytes.len() - 200, bytes.len() - 100, bytes.len() - 1] {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            assert!(inspect_stream(&changed).is_err() && inspect_stream(&bytes[..at]).is_err(), "byte {at}");
+        }
+    }
 }
 
 #[test]
-fn later_or_unreadable_backup_displaces_nothing() {
+fn verifier_finds_damage_in_the_newest_backup_and_its_log() {
     let cluster = TestCluster::new();
     let dir = tempfile::tempdir().expect("temp dir");
-    let all: Vec<_> = (0..4).map(|day| save_backup(&cluster, dir.path(), day)).collect();
-    let current = store::describe(dir.path(), all[1].clone()).manifest.expect("is readable");
+    let saved = [0, 1].map(|day| save_backup(&cluster, dir.path(), day));
     let destination = Destination::Directory(dir.path().into());
-    assert_eq!(destination.prune(&current, 2).expect("prunes"), 0, "backups ahead of the state do not count");
+    let backups = Inventory::new(destination.latest_first().expect("lists"), CLUSTER, (1, 100)).backups;
+    let log = LogStore::open(&destination, CLUSTER);
+    let write_segment = |sequence: u64, previous_sha256: [u8; 32], start_index: u64| {
+        let entries =
+            Some(EntryRange { start_index, end_index: 100 * sequence, cut_id: [7; 16], keys_sha256: [8; 32] });
+        let header = Header { sequence, previous_sha256, entries, ..segment_header(&cluster.signer) };
+        let bytes = segment::sign(&header, &[], &cluster.signer).expect("signs");
+        std::fs::write(log.locate(sequence), &bytes).expect("writes");
+        crypto::hash::sha256(&bytes)
+    };
+    assert!(log.create(1, Vec::new()).expect("creates the directory"));
+    let first = write_segment(1, [0; 32], 0);
+    let stored = state::StoredSegment { cut_id: [7; 16], sha256: write_segment(2, first, 100), keys_sha256: [8; 32] };
+    let head = state::rows::SegmentHead { sequence: 2, index: 200, segment: stored };
+    let expected = Expected { cluster: CLUSTER, cluster_key: ca::spki_hash(&cluster.signer.spki_der()), head };
+    let mut verifier = Verifier::default();
+    let mut now = Instant::now();
+    let mut check = |seconds: u64, intact: &str, problem: Option<&str>| {
+        now += Duration::from_secs(seconds);
+        let verdict = verifier.check(&destination, &backups, expected, now, &Default::default());
+        assert_eq!(verdict.intact.as_ref().map(|backup| backup.name.as_str()), Some(intact), "{verdict:?}");
+        assert_eq!(verdict.problem.is_some(), problem.is_some(), "{verdict:?}");
+        assert!(verdict.problem.iter().zip(problem).all(|(found, text)| found.contains(text)), "{verdict:?}");
+    };
+    check(0, &saved[1], None);
+    write_segment(2, first, 99);
+    // What has verified is not read again at once.
+    check(1, &saved[1], None);
+    check(60, &saved[1], Some("not the segment that the cluster wrote"));
+    write_segment(2, [9; 32], 100);
+    check(60, &saved[1], Some("does not follow"));
+    write_segment(2, first, 101);
+    check(60, &saved[1], Some("continues a backup that is missing"));
+    log.delete(1).expect("deletes");
+    check(60, &saved[1], Some("01.chylog` does not verify: it is missing"));
 
-    let path = dir.path().join(&all[2]);
-    std::fs::remove_file(&path).expect("removes");
-    std::os::unix::fs::symlink("nowhere", &path).expect("links");
-    let error = destination.prune(&current, 1).expect_err("the backup may need a part of the log");
-    assert!(error.to_string().contains(&all[2]), "{error}");
-    assert_eq!(names(dir.path()), all);
+    let newest = dir.path().join(&saved[1]);
+    let mut bytes = std::fs::read(&newest).expect("reads");
+    let last_of_body = bytes.len() - super::TRAILER_BYTES - 1;
+    bytes[last_of_body] ^= 1;
+    std::fs::write(&newest, bytes).expect("writes");
+    check(60, &saved[0], Some("do not match the hashes"));
 }
 
 #[test]
@@ -510,7 +552,7 @@ fn failed_write_keeps_existing_backups() {
 }
 
 /// Returns the header of segment 7, which has the entries 11 to 13.
-fn segment_header(signer: &P256Signer) -> Header {
+pub(super) fn segment_header(signer: &P256Signer) -> Header {
     Header {
         cluster_id: CLUSTER.0,
         generation: Generation::FIRST,

@@ -21,7 +21,7 @@ use crate::backup::destination::Destination;
 use crate::backup::last_run::LastRun;
 use crate::backup::liveness::HEARTBEAT_INTERVAL;
 use crate::backup::log_end::{Contradiction, LogEnd};
-use crate::backup::log_ownership::{LogOwnership, Verdict};
+use crate::backup::log_ownership::{Decision, LogOwnership};
 use crate::backup::log_store::LogStore;
 use crate::backup::segment::{self, EntryRange, Header};
 use crate::backup::verify::cluster_signer;
@@ -198,20 +198,20 @@ impl BackupLog {
         let path = newest.map(|((sequence, _), log)| log.locate(*sequence).display().to_string());
         let was_established = self.ownership.is_established();
         match self.ownership.judge(end, path.as_deref(), Instant::now()) {
-            Verdict::Continue(end) => {
+            Decision::Continue(end) => {
                 if !was_established {
                     self.establish();
                 }
                 Ok(end)
             }
-            Verdict::Watch => {
+            Decision::Watch => {
                 self.set_failure(None);
                 self.serve_current_state();
                 sleep(RETRY_DELAY).await;
                 Err(StepError::Interrupted)
             }
-            Verdict::Refrain(reason) => Err(StepError::Destination(reason)),
-            Verdict::Halt(halt) => {
+            Decision::Refrain(reason) => Err(StepError::Destination(reason)),
+            Decision::Halt(halt) => {
                 self.node.halt(halt);
                 Err(StepError::Interrupted)
             }
@@ -372,14 +372,14 @@ impl BackupLog {
     }
 
     /// Whether the destination still has the full backup that an earlier attempt at this cut wrote. Writing one for
-    /// each attempt would displace the older backups.
+    /// each attempt would fill the destination.
     async fn has_backup_for(&self, cut: Cut) -> Result<bool, StepError> {
         let Some((_, index)) = self.last_backup.filter(|(last, _)| *last == cut) else { return Ok(false) };
         let config = self.node.config.backup.clone();
-        let cluster = self.unsealed.cluster;
-        let backups =
-            self.with_store(move |_| Ok(Destination::require(&config)?.scheduled_backups(cluster)?.readable)).await?;
-        Ok(backups.iter().any(|(_, manifest)| manifest.index == index))
+        let cluster = Some(self.unsealed.cluster);
+        let backups = self.with_store(move |_| Destination::require(&config)?.latest_first()).await?;
+        let mut manifests = backups.into_iter().filter_map(|backup| backup.manifest);
+        Ok(manifests.any(|manifest| manifest.cluster() == cluster && manifest.index == index))
     }
 
     /// Runs a blocking request to the destination. A slow one counts as a failure, but its result is still used, so that

@@ -1,6 +1,7 @@
 //! The background tasks. Each module reconciles the thing that it is named for.
 
 mod backup_log;
+mod backup_retention;
 mod backup_schedule;
 mod compromise_recovery;
 mod disk_failover;

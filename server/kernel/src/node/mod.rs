@@ -12,6 +12,7 @@ pub mod authn_failures;
 pub mod authority;
 pub mod connection_limits;
 pub mod copy;
+pub mod destination_contents;
 pub mod disks;
 pub mod drain;
 pub mod election_wait;

@@ -26,5 +26,7 @@ pub fn receipt(receipt: &ErasureReceipt<'_>) -> wire::DestructionReceipt {
         erased: receipt.is_complete(),
         backup_cutoff_time: timestamp(receipt.destruction.at),
         root_epoch: receipt.destruction.root_epoch,
+        destination_state: wire::DestinationState::Unspecified.into(),
+        destination_due_time: None,
     }
 }

@@ -249,6 +249,24 @@ fn obsolete_standby_is_replaced_during_clock_jump() {
     cluster.state.check().expect("consistent");
 }
 
+#[test]
+fn confirmed_jump_does_not_age_backups() {
+    let mut cluster = three_node_cluster();
+    let before = cluster.state.time();
+    let to = before.after(Millis::from_days(365));
+    report_all_clocks(&mut cluster, to);
+    cluster.execute(ClusterCommand::ConfirmTime { to }).expect("confirms");
+    assert_eq!(cluster.state.earliest_time(), to);
+    for (time, expected) in [
+        (before.before(HOUR), before.before(HOUR)),
+        (to.before(MINUTE), before),
+        (to, before),
+        (to.after(HOUR), before.after(HOUR)),
+    ] {
+        assert_eq!(cluster.state.without_recent_jumps(time), expected, "{time}");
+    }
+}
+
 pub(crate) fn publish_authority(cluster: &mut Cluster, serial: u8, generated: Time) -> Result<Reply, Reason> {
     let domain = cluster.state.trust_domain().expect("cluster is initialized").clone();
     let signer = crypto::sign::P256Signer::generate();

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use audit::receipt::{LogPosition, Receipt};
+use audit::receipt::{DestinationCopies, LogPosition, Receipt};
 use clap::Args;
 use cli_common::{Context, Exit, Failure};
 use serde_json::{Value, json};
@@ -47,6 +47,12 @@ fn to_json(receipt: &Receipt, id_checked: bool) -> Value {
     let backups = receipt.backups.iter();
     let backups =
         backups.map(|backup| json!({"node": backup.node.to_string(), "position": position(&backup.position)}));
+    let destination = receipt.destination.map(|copies| match copies {
+        DestinationCopies::Unknown => json!({"state": "UNKNOWN"}),
+        DestinationCopies::Due(time) => json!({"state": "DUE", "due_time": time.to_rfc3339()}),
+        DestinationCopies::Held => json!({"state": "HELD"}),
+        DestinationCopies::Deleted => json!({"state": "DELETED"}),
+    });
     json!({
         "cluster": receipt.cluster.to_hex(),
         "subject": receipt.subject_name(),
@@ -56,6 +62,7 @@ fn to_json(receipt: &Receipt, id_checked: bool) -> Value {
         "issue_time": receipt.issued.to_rfc3339(),
         "protected": receipt.protected,
         "nodes": nodes.collect::<Vec<_>>(),
+        "destination": destination,
         "backup_records_complete": receipt.backups_complete,
         "backups": backups.collect::<Vec<_>>(),
     })
@@ -83,7 +90,24 @@ fn to_text(receipt: &Receipt, id_checked: bool) -> String {
     } else if receipt.backups.is_empty() {
         lines.push("  the cluster has recorded no backup in that range".to_owned());
     }
-    lines.push("a backup log holds the key until the last backup before the erasure is deleted".to_owned());
+    lines.push(match receipt.destination {
+        None => "a backup log holds the key until the last backup before the erasure is deleted".to_owned(),
+        Some(DestinationCopies::Unknown) => {
+            "the backup destination was not checked: get a new receipt later".to_owned()
+        }
+        Some(DestinationCopies::Due(time)) => format!(
+            "the key is due to be deleted from the backup destination by {}: a new receipt can confirm that",
+            time.to_rfc3339()
+        ),
+        Some(DestinationCopies::Held) => {
+            "the backup destination may hold the key for an unknown time: an admin can check `chancery status`"
+                .to_owned()
+        }
+        Some(DestinationCopies::Deleted) => {
+            "the backup destination listed no backup or log that can hold the key; copies elsewhere were not checked"
+                .to_owned()
+        }
+    });
     let restore = match receipt.protected {
         true => "the erasure is protected: erase the subject again only after a restore without the complete log",
         false => "the erasure is not protected: erase the subject again after restoring an earlier backup",

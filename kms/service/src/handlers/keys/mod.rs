@@ -370,7 +370,11 @@ impl Query<KmsFeature> for wire::GetKeyRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::Key, Detail), Refusal> {
         let (ns, key) = context.target.key()?;
-        Ok((key_response_with_receipts(&context.state, &ns, &key)?, Detail::new()))
+        let mut response = key_response_with_receipts(&context.state, &ns, &key)?;
+        for receipt in &mut response.receipts {
+            context.unsealed.add_destination_copies(&context.state, receipt);
+        }
+        Ok((response, Detail::new()))
     }
 }
 

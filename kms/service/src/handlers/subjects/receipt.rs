@@ -4,6 +4,7 @@ use ::audit::receipt::{KnownBackup, LogPosition, RECEIPT_BACKUPS_MAX, Receipt, S
 use ::audit::{Detail, DetailValue, Gap, GapCause, LogName, Record, add_subjects};
 use audit_store::OutcomeKind;
 use kernel::common::resource_name;
+use kernel::node::destination_contents::set_destination_copies;
 use kernel::node::fence::FenceTerm;
 use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
 use kernel::node::{audit_logs, audit_signer};
@@ -59,15 +60,15 @@ impl Query<KmsFeature> for wire::GetErasureReceiptRequest {
         let erasure = state.receipt(revision);
         let erasure = erasure.ok_or_else(|| Refusal::new(Reason::Internal, "the erasure has no destruction record"))?;
         let detail = add_subjects(Detail::new(), [subject]);
-        let mut response = wire::GetErasureReceiptResponse {
-            destruction: Some(kernel::wire::receipt::receipt(&erasure)),
-            ..Default::default()
-        };
+        let created = LogPosition { generation: row.generation.get(), index: row.revision.0, time: row.created };
+        let destination = unsealed.destination_copies(state, (created.generation, created.index), revision);
+        let mut destruction = kernel::wire::receipt::receipt(&erasure);
+        set_destination_copies(&mut destruction, destination);
+        let mut response = wire::GetErasureReceiptResponse { destruction: Some(destruction), ..Default::default() };
         if let Some(pending) = pending_step(unsealed, &erasure).await {
             response.pending = pending;
             return Ok((response, detail.count("issued", 0)));
         }
-        let created = LogPosition { generation: row.generation.get(), index: row.revision.0, time: row.created };
         let erased = LogPosition { generation: state.generation_of(revision).get(), index: revision.0, time: at };
         let (backups, backups_complete) = find_backups(context, created, erased).await;
         let nodes = erasure.nodes.iter().map(|(node, status)| match status {
@@ -84,6 +85,7 @@ impl Query<KmsFeature> for wire::GetErasureReceiptRequest {
             issued: effective_time(state),
             protected: is_protected(&unsealed.state()),
             nodes: nodes.collect(),
+            destination,
             backups_complete,
             backups,
         };

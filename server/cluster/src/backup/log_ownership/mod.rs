@@ -32,7 +32,7 @@ enum Phase {
 
 /// What the node does about the log.
 #[derive(Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum Decision {
     /// It may continue the log.
     Continue(LogEnd),
     /// It may serve, but must look at the log again before it writes.
@@ -55,7 +55,7 @@ impl LogOwnership {
     }
 
     /// Judges the result of `LogEnd::find`. `newest` is the path of the newest object, or `None` if the log is empty.
-    pub(crate) fn judge(&mut self, end: Result<LogEnd, Contradiction>, newest: Option<&str>, now: Instant) -> Verdict {
+    pub(crate) fn judge(&mut self, end: Result<LogEnd, Contradiction>, newest: Option<&str>, now: Instant) -> Decision {
         let path = newest.unwrap_or_default();
         let end = match end {
             Ok(end) => end,
@@ -66,10 +66,10 @@ impl LogOwnership {
             && newest.is_some()
             && now.saturating_duration_since(*start.get_or_insert(now)) < WATCH_DURATION
         {
-            return Verdict::Watch;
+            return Decision::Watch;
         }
         self.phase = Phase::Established;
-        Verdict::Continue(end)
+        Decision::Continue(end)
     }
 
     fn is_abandoned(&mut self, marker: LogObject, now: Instant) -> bool {
@@ -78,10 +78,10 @@ impl LogOwnership {
         now.saturating_duration_since(since) >= CLAIM_TIMEOUT
     }
 
-    fn react_to(&self, contradiction: Contradiction, path: &str) -> Verdict {
-        let halt = |reason: String| Verdict::Halt(Halt { reason, is_shown_by_log: true });
+    fn react_to(&self, contradiction: Contradiction, path: &str) -> Decision {
+        let halt = |reason: String| Decision::Halt(Halt { reason, is_shown_by_log: true });
         match contradiction {
-            Contradiction::Claimed(_) => Verdict::Refrain(format!(
+            Contradiction::Claimed(_) => Decision::Refrain(format!(
                 "a restore or recovery has claimed the log with `{path}`. This cluster halts once that one is started. \
                  If that does not happen within {} minutes, this cluster continues the log by itself",
                 CLAIM_TIMEOUT.as_secs() / 60
@@ -99,7 +99,7 @@ impl LogOwnership {
                  stopped"
             )),
             // A clone that got to the log first must not stop the cluster that was serving.
-            Contradiction::Continued if self.is_established() => Verdict::Refrain(format!(
+            Contradiction::Continued if self.is_established() => Decision::Refrain(format!(
                 "a clone of this cluster's disks has written `{path}`, so this cluster writes nothing there. Stop the \
                  clone. {OWN_DESTINATION_ADVICE}"
             )),
@@ -110,11 +110,11 @@ impl LogOwnership {
                  nodes, run `chancery cluster recover --config FILE --backup-key FILE` on one, and join the others as \
                  new nodes"
             )),
-            Contradiction::Forked(generation) => Verdict::Refrain(format!(
+            Contradiction::Forked(generation) => Decision::Refrain(format!(
                 "`{path}` belongs to another history of this cluster, in generation {generation}, so this cluster \
                  writes nothing there. {OWN_DESTINATION_ADVICE}"
             )),
-            Contradiction::Invalid(reason) => Verdict::Refrain(format!(
+            Contradiction::Invalid(reason) => Decision::Refrain(format!(
                 "`{path}` cannot be trusted, because {reason}. If the destination belongs to another cluster, correct \
                  `[backup]`. If only this cluster uses it, move that object away"
             )),

@@ -3,6 +3,7 @@
 use std::io;
 use std::io::Write;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ::audit::{Detail, Outcome};
 use kernel::node::unsealed::UnsealedNode;
@@ -142,14 +143,16 @@ impl Query<ClusterFeature> for wire::ListBackupsRequest {
             list_backups(destination.as_ref(), &self.filter, size, after)
         });
         let page = list_task.await.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))??;
-        let interval =
-            settings.destination().map(|_| Millis(u64::try_from(settings.interval.as_millis()).unwrap_or(u64::MAX)));
+        let if_scheduled = |length: Duration| {
+            let length = Millis(u64::try_from(length.as_millis()).unwrap_or(u64::MAX));
+            settings.destination().map(|_| time::duration(length))
+        };
         let detail = Detail::new().count("items", page.items.len() as u64);
         let response = wire::ListBackupsResponse {
             node: context.unsealed.node.0,
             directory: settings.destination().unwrap_or_default(),
-            interval: interval.map(time::duration),
-            retain_count: u32::try_from(settings.keep).unwrap_or(u32::MAX),
+            interval: if_scheduled(settings.interval),
+            retention: if_scheduled(settings.retention),
             recipients: settings.recipients.iter().map(ToString::to_string).collect(),
             backups: page.items,
             next_page_token: page::token(page.next),

@@ -37,6 +37,13 @@ impl State {
         self.time().before(self.doubtful_length())
     }
 
+    /// Returns `time` less the recent jumps before it, even confirmed ones. The difference of two results therefore
+    /// includes neither a long stop nor a wrong clock.
+    #[must_use]
+    pub fn without_recent_jumps(&self, time: Time) -> Time {
+        recent_jumps(self).fold(time, |result, jump| result.before(time.since(jump.from).min(jump.length())))
+    }
+
     /// Returns cluster time, or the time of a majority of wall clocks if that is later. A credential must not have
     /// expired by this time, because the monotonic clocks may have been paused.
     #[must_use]

@@ -9,8 +9,8 @@ use super::*;
 
 const MARKER: LogObject = LogObject { sequence: 8, sha256: [1; 32] };
 
-/// Returns the first letter of the verdict for each result, which is seen at the given second.
-fn verdicts(has_moved: bool, results: &[(u64, Result<LogEnd, Contradiction>)]) -> String {
+/// Returns the first letter of the decision for each result, which is seen at the given second.
+fn decisions(has_moved: bool, results: &[(u64, Result<LogEnd, Contradiction>)]) -> String {
     let start = Instant::now();
     let mut ownership = LogOwnership::new(has_moved);
     let judge = |(second, end): &(u64, Result<LogEnd, Contradiction>)| match ownership.judge(
@@ -18,10 +18,10 @@ fn verdicts(has_moved: bool, results: &[(u64, Result<LogEnd, Contradiction>)]) -
         Some("8.chylog"),
         start + Duration::from_secs(*second),
     ) {
-        Verdict::Continue(_) => 'C',
-        Verdict::Watch => 'W',
-        Verdict::Refrain(_) => 'R',
-        Verdict::Halt(_) => 'H',
+        Decision::Continue(_) => 'C',
+        Decision::Watch => 'W',
+        Decision::Refrain(_) => 'R',
+        Decision::Halt(_) => 'H',
     };
     results.iter().map(judge).collect()
 }
@@ -29,9 +29,9 @@ fn verdicts(has_moved: bool, results: &[(u64, Result<LogEnd, Contradiction>)]) -
 #[test]
 fn moved_node_watches_before_it_writes() {
     let at_head = |second| (second, Ok(LogEnd::AtHead));
-    assert_eq!(verdicts(false, &[at_head(0)]), "C");
-    assert_eq!(verdicts(true, &[at_head(5), at_head(24), at_head(25), at_head(26)]), "WWCC");
-    assert_eq!(verdicts(true, &[at_head(0), (10, Err(Contradiction::Continued))]), "WH");
+    assert_eq!(decisions(false, &[at_head(0)]), "C");
+    assert_eq!(decisions(true, &[at_head(5), at_head(24), at_head(25), at_head(26)]), "WWCC");
+    assert_eq!(decisions(true, &[at_head(0), (10, Err(Contradiction::Continued))]), "WH");
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn serving_node_halts_only_if_it_is_out_of_date() {
         (Contradiction::TakenBack, "CH"),
         (Contradiction::Superseded(Generation::FIRST), "CH"),
     ] {
-        assert_eq!(verdicts(false, &[(0, Ok(LogEnd::AtHead)), (1, Err(contradiction))]), expected);
+        assert_eq!(decisions(false, &[(0, Ok(LogEnd::AtHead)), (1, Err(contradiction))]), expected);
     }
 }
 
@@ -52,6 +52,6 @@ fn serving_node_halts_only_if_it_is_out_of_date() {
 fn abandoned_claim_ends_by_itself() {
     let claimed = |second, marker| (second, Err(Contradiction::Claimed(marker)));
     let repeated = LogObject { sequence: 9, ..MARKER };
-    assert_eq!(verdicts(false, &[claimed(0, MARKER), claimed(299, MARKER), claimed(300, MARKER)]), "RRC");
-    assert_eq!(verdicts(false, &[claimed(0, MARKER), claimed(300, repeated), claimed(600, repeated)]), "RRC");
+    assert_eq!(decisions(false, &[claimed(0, MARKER), claimed(299, MARKER), claimed(300, MARKER)]), "RRC");
+    assert_eq!(decisions(false, &[claimed(0, MARKER), claimed(300, repeated), claimed(600, repeated)]), "RRC");
 }

@@ -15,7 +15,7 @@ use types::{Generation, KeyId, KeyName, NamespaceName, OperatorName, Principal, 
 
 use crate::backup::liveness::{HEARTBEAT_INTERVAL, WATCH_DURATION};
 use crate::backup::log_end::{Contradiction, LogEnd, LogObject};
-use crate::backup::log_ownership::{LogOwnership, Verdict};
+use crate::backup::log_ownership::{Decision, LogOwnership};
 use crate::backup::segment::{self, EntryRange, Header, Segment};
 use crate::backup::tests::TestCluster;
 
@@ -194,15 +194,15 @@ impl<'a> World<'a> {
         let now = self.now;
         let (_, ownership) = self.hosts[index].process.as_mut().expect("is running");
         match ownership.judge(end, newest.as_ref().map(|_| "path"), now) {
-            Verdict::Continue(end) => {
+            Decision::Continue(end) => {
                 self.check_append(index, was_serving, newest.map(|(_, header)| header))?;
                 self.write_segment(index, writer, end);
             }
-            Verdict::Halt(_) => {
+            Decision::Halt(_) => {
                 self.check_halt(index, was_serving, &newest.expect("is the cause").1)?;
                 self.hosts[index].process = None;
             }
-            Verdict::Watch | Verdict::Refrain(_) => {}
+            Decision::Watch | Decision::Refrain(_) => {}
         }
         Ok(())
     }

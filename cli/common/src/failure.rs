@@ -235,11 +235,15 @@ impl From<chancery_client::Error> for Failure {
             (_, Some(Reason::NotInitialized)) => Some("chancery init"),
             (_, Some(Reason::NoQuorum | Reason::NodeNotReady)) => Some(NO_QUORUM_HINT),
             (_, Some(Reason::Conflict)) | (Error::Interrupted(_), _) => Some("run the command again"),
+            _ if error.cause() == Some(Cause::Committed) => Some(
+                "`chancery cluster status` shows when changes are protected again; if the cluster is restored or \
+                 recovered before that, make this change again",
+            ),
             (_, Some(Reason::ProtectionPending)) => {
                 Some("check the backup destination and the other sites with `chancery cluster status`, then retry")
             }
             (_, Some(Reason::PropagationPending)) => {
-                Some("wait for propagation: the change is committed; `chancery cluster status` shows unreachable nodes")
+                Some("wait, because the change is already made; `chancery cluster status` shows unreachable nodes")
             }
             (Error::Unreachable { failures: tried }, _)
                 if tried.iter().any(|node| node.kind == NodeFailureKind::Sealed) =>

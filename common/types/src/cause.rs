@@ -36,6 +36,8 @@ pub enum Cause {
     AcmeKeyInUse(AcmeAccountId),
     /// The node cannot be unsealed, because its files are damaged.
     NodeDamaged,
+    /// The caller's change is committed, although it is not protected yet.
+    Committed,
 }
 
 impl Cause {
@@ -58,6 +60,7 @@ impl Cause {
             ("ACME", kind) => Self::Acme(ProblemType::parse(kind)?),
             ("ACME_KEY_IN_USE", account) => Self::AcmeKeyInUse(AcmeAccountId::from_hex(account)?),
             ("NODE_DAMAGED", "") => Self::NodeDamaged,
+            ("COMMITTED", "") => Self::Committed,
             _ => return None,
         })
     }
@@ -78,6 +81,7 @@ impl fmt::Display for Cause {
             Self::Acme(kind) => write!(f, "ACME:{}", kind.as_str()),
             Self::AcmeKeyInUse(account) => write!(f, "ACME_KEY_IN_USE:{account}"),
             Self::NodeDamaged => f.write_str("NODE_DAMAGED"),
+            Self::Committed => f.write_str("COMMITTED"),
         }
     }
 }
@@ -98,6 +102,7 @@ mod tests {
             Cause::NameNotAllowed,
             Cause::VaultFormat,
             Cause::NodeDamaged,
+            Cause::Committed,
             Cause::AcmeKeyInUse(AcmeAccountId([7; 16])),
         ];
         let not_found = ResourceKind::ALL.iter().copied().map(Cause::NotFound);

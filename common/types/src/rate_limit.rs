@@ -37,6 +37,10 @@ named_enum! {
         PrincipalStreams = "principal_streams",
         /// Open streams charged to one namespace.
         NamespaceStreams = "namespace_streams",
+        /// Bytes that one principal adds to the backup log. They count for less if the destination is fast.
+        PrincipalLogBytes = "principal_log_bytes_per_second",
+        /// Bytes of the backup log that are charged to one namespace.
+        NamespaceLogBytes = "namespace_log_bytes_per_second",
     }
 }
 
@@ -57,6 +61,8 @@ impl Limit {
             Self::NamespaceRsaOperations => 4_000,
             Self::PrincipalStreams => 64,
             Self::NamespaceStreams => 128,
+            Self::PrincipalLogBytes => 64 << 10,
+            Self::NamespaceLogBytes => 128 << 10,
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 use transport::tls::{ConnectFailure, ConnectFailureKind};
-use types::Reason;
+use types::{Cause, Reason};
 
 use crate::error::{Error, NodeFailureKind};
 
@@ -78,7 +78,7 @@ pub(crate) fn timed_out() -> RetryDecision {
 /// and `newer` does not.
 pub(crate) fn most_informative(older: Option<Error>, newer: Option<Error>) -> Option<Error> {
     let is_committed =
-        |error: &Error| matches!(error.reason(), Some(Reason::PropagationPending | Reason::ProtectionPending));
+        |error: &Error| error.reason() == Some(Reason::PropagationPending) || error.cause() == Some(Cause::Committed);
     match (older, newer) {
         (Some(older), Some(newer)) if is_committed(&older) && !is_committed(&newer) => Some(older),
         (older, newer) => newer.or(older),

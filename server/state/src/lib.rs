@@ -85,7 +85,7 @@ pub use model::{
     NodeChange, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome, PeerUnsealCommand, PolicyCommand,
     PostureCommand, Proposal, PruneCause, ROOT_EPOCH_FIRST, Reply, RequestOrigin, RevocationAction, RevocationCommand,
     RoleCommand, RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, TokenGrant, TokenOrigin,
-    UsageCommand, VERSION_NEWEST, VERSION_OLDEST,
+    UsageCommand, VERSION_NEWEST, VERSION_OLDEST, Validation,
 };
 pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
 pub use model::{Ancestry, GenerationMarker, LogPosition, WriterId};

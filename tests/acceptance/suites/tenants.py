@@ -31,7 +31,9 @@ class TenantCase(ClusterCase):
     def prepare(cls):
         tools.require("openssl")
         tools.envoy()
-        cls.cluster.config = cls.cluster.backup_config() + f"[audit]\n{cls.audit}\n"
+        # These limits would slow the attacks down before they reach the ones under test. `sites_writes` tests them.
+        limits = "limits = { principal_log_bytes_per_second = 0, namespace_log_bytes_per_second = 0 }\n"
+        cls.cluster.config = cls.cluster.backup_config() + limits + f"[audit]\n{cls.audit}\n"
         cls.tenants = Tenants(cls.cluster)
         cls.addClassCleanup(cls.tenants.close)
         cls.tenants.start()

@@ -513,11 +513,15 @@ async fn set_enabled(args: KeyOrVersionArgs, context: &Context, toggle: Toggle) 
             (keys.disable(request).await, "disabled")
         }
     };
+    let version_suffix = format_version_suffix(args.version);
     let key = response.map_err(|error| {
         let hint = format!("chancery key versions {}", args.key);
-        Failure::from(error).hint_if_missing(ResourceKind::KeyVersion, hint)
+        let failure = Failure::from(error).hint_if_missing(ResourceKind::KeyVersion, hint);
+        match failure.cause() {
+            Some(Cause::Committed) => failure.with_prefix(&format!("{}{version_suffix} is {action}", args.key)),
+            _ => failure,
+        }
     })?;
-    let version_suffix = format_version_suffix(args.version);
     let primary_note = match toggle {
         Toggle::Disable if args.version == Some(key.primary_version) => {
             format!(

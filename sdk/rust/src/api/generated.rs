@@ -342,9 +342,9 @@ service! {
 service! {
     /// Manages the lifecycle of keys, key versions and aliases.
     ///
-    /// A change that restricts the use of a key succeeds only once no node can serve the previous state. Until then the call
-    /// fails with PROPAGATION_PENDING or PROTECTION_PENDING, although the change is committed. Retry with the same
-    /// `request_id`.
+    /// A change that restricts the use of a key, or adds or activates a version, succeeds only once no node can serve the
+    /// previous state. Until then the call fails with PROPAGATION_PENDING or PROTECTION_PENDING, and the message says what
+    /// is already in effect. Retry with the same `request_id`.
     Keys in kms, from keys;
     /// Creates a key and generates its first version. Fails with ALREADY_EXISTS if the name is in use.
     mutate create(CreateKeyRequest) -> Key;

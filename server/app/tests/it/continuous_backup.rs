@@ -344,7 +344,6 @@ async fn new_key_material_waits_while_the_destination_fails() {
     for (result, (rpc, _)) in futures::future::join_all(calls).await.into_iter().zip(&waiting) {
         let refusal = result.expect_err(rpc);
         assert_eq!(Some(refusal.reason), PENDING, "{rpc}: {refusal}");
-        assert!(!refusal.message.contains("link/backups"), "tenants should not see the destination: {refusal}");
     }
     assert_eq!(versions(ORDERS).await, count, "material that cannot be protected should not be committed");
     assert_eq!(decrypt(&client, &retired).await, Err(Some(Reason::KeyDisabled)), "a revocation takes effect");

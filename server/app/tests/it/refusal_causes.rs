@@ -10,14 +10,14 @@ use crate::support::json_client::{JsonClient, entry_request};
 use crate::support::keys::{create_key, disable_request};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn causes_survive_forwarding_and_retries() {
+async fn causes_survive_forwarding_and_refusals_are_judged_again() {
     let cluster = Cluster::form(3).await;
     let follower = cluster.node_client((cluster.leader().await + 1) % 3).await;
     let key = create_key(&follower, "orders").await;
     let outdated = DisableKeyRequest { etag: "r0".into(), ..disable_request(&key, 0) };
     assert_eq!(follower.keys().disable(outdated).await.expect_err("is refused").cause(), Some(Cause::EtagMismatch));
 
-    // `apply` refuses this request. Once the member exists, only the stored reply can refuse the retry.
+    // The leader refuses this request before it proposes it, so no reply is stored for the retry.
     let group = CreateGroupRequest { group_id: "sre".into(), ..Default::default() };
     let name = follower.groups().create(group).await.expect("creates").name;
     let members = vec!["spiffe://test.chancery/ns/default/web".to_owned()];
@@ -27,7 +27,7 @@ async fn causes_survive_forwarding_and_retries() {
     let missing_member = Some(Cause::NotFound(ResourceKind::GroupMember));
     assert_eq!(follower.groups().update(remove.clone()).await.expect_err("is refused").cause(), missing_member);
     follower.groups().update(add).await.expect("adds");
-    assert_eq!(follower.groups().update(remove).await.expect_err("is replayed").cause(), missing_member);
+    follower.groups().update(remove).await.expect("is judged again");
     cluster.stop_all().await;
 }
 

@@ -94,7 +94,7 @@ async fn subject_is_created_held_erased_and_created_again() {
     let erase = kms::EraseSubjectsRequest { request_id: chancery_client::api::request_id(), ..erase_request(false) };
     wait_until("the erasure to reach every node and wait for the backup destination", || async {
         let status = without_retries.unary(erase.clone()).await.expect_err("is not protected");
-        status.message().contains("backup destination")
+        status.message().contains("the change is in effect, but it is not in the backup destination")
     })
     .await;
     assert_eq!(decrypt(&second, ANN, &ann).await, Err(Reason::SubjectErased));

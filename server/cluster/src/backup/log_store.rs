@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kernel::common::bucket::Bucket;
+use state::rows::SegmentHead;
 use types::ClusterId;
 
 use super::BackupError;
@@ -23,6 +24,8 @@ const PARTIAL_AGE_MAX: Duration = Duration::from_hours(1);
 const HEADER_BATCH: usize = 16;
 /// This much of a segment's start includes its header.
 const HEADER_READ_BYTES: u64 = 8 << 10;
+/// How much of the head is read back before each segment. Every change that waits for the segment waits for this too.
+const HEAD_READ_BYTES: u64 = 64 << 10;
 
 /// The directory or S3 prefix with a cluster's segments.
 pub(crate) struct LogStore {
@@ -62,6 +65,17 @@ impl LogStore {
     /// Reads the objects that exist among `sequences`. One that is too large to be a segment is cut short.
     pub(crate) fn read(&self, sequences: &[u64]) -> Result<Vec<(u64, Vec<u8>)>, BackupError> {
         self.read_starts(sequences, SEGMENT_BYTES_MAX)
+    }
+
+    /// Returns whether the destination still has the segment `head`. Of a large segment, only the header is compared.
+    /// The verifier reads the rest.
+    pub(crate) fn has_head(&self, head: SegmentHead) -> Result<bool, BackupError> {
+        let Some((_, start)) = self.read_starts(&[head.sequence], HEAD_READ_BYTES)?.pop() else { return Ok(false) };
+        if (start.len() as u64) < HEAD_READ_BYTES {
+            return Ok(crypto::hash::sha256(&start) == head.segment.sha256);
+        }
+        let entries = peek_header(&start).and_then(|header| header.entries);
+        Ok(entries.is_some_and(|range| range.cut_id == head.segment.cut_id))
     }
 
     /// Reads the unverified headers of the first few objects from `first` on. A damaged object has none. The log is
@@ -188,4 +202,59 @@ fn create_file(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.as_file().sync_all()?;
     file.persist_noclobber(path)?;
     File::open(dir)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use crypto::sign::P256Signer;
+    use state::{Ancestry, StoredSegment};
+    use types::{Generation, Time};
+
+    use super::*;
+    use crate::backup::segment::{self, EntryRange};
+
+    #[test]
+    fn large_head_is_recognized_by_its_start() {
+        let cluster = ClusterId([4; 16]);
+        let signer = P256Signer::generate();
+        let encode = |cut_id: [u8; 16], body: &[u8]| {
+            let header = Header {
+                cluster_id: cluster.0,
+                generation: Generation::FIRST,
+                sequence: 1,
+                cluster_spki: signer.spki_der(),
+                previous_sha256: [0; 32],
+                time_ms: Time::EPOCH,
+                entries: Some(EntryRange { start_index: 0, end_index: 1, cut_id, keys_sha256: [8; 32] }),
+                ancestry: Ancestry::default(),
+                follows: None,
+            };
+            segment::sign(&header, body, &signer).expect("signs")
+        };
+        let small = encode([1; 16], b"entries");
+        let body = vec![0; 100_000];
+        let large = encode([1; 16], &body);
+        for (case, written, stored, expected) in [
+            ("small", &small, Some(small.clone()), true),
+            ("small and changed", &small, Some(encode([1; 16], b"changed")), false),
+            ("large", &large, Some(large.clone()), true),
+            ("large, with an end that is not read", &large, Some(large[..70_000].to_vec()), true),
+            ("large and cut short", &large, Some(large[..1_000].to_vec()), false),
+            ("large and replaced", &large, Some(encode([2; 16], &body)), false),
+            ("missing", &large, None, false),
+        ] {
+            let destination = Destination::Bucket { bucket: Bucket::in_memory(), url: "s3://a".into() };
+            let log = LogStore::open(&destination, cluster);
+            if let Some(bytes) = stored {
+                assert!(log.create(1, bytes).expect("creates"));
+            }
+            let segment =
+                StoredSegment { cut_id: [1; 16], sha256: crypto::hash::sha256(written), keys_sha256: [8; 32] };
+            assert_eq!(
+                log.has_head(SegmentHead { sequence: 1, index: 1, segment }).expect("reads"),
+                expected,
+                "{case}"
+            );
+        }
+    }
 }

@@ -353,18 +353,19 @@ impl BackupLog {
         let size = bytes.len() as u64;
         let previous = head.filter(|_| !needs_backup);
         let create = move |log: &LogStore| {
-            if let Some(previous) = previous {
-                let stored = log.read(&[previous.sequence])?.pop();
-                if stored.is_none_or(|(_, bytes)| crypto::hash::sha256(&bytes) != previous.segment.sha256) {
-                    return Ok(false);
-                }
+            if let Some(previous) = previous
+                && !log.has_head(previous)?
+            {
+                return Ok(false);
             }
             log.create(cut.sequence, bytes)
         };
+        let started = Instant::now();
         if !self.with_store(create).await? {
             // The head was damaged, or the previous leader or a restore came first. The next check shows which.
             return Err(StepError::Interrupted);
         }
+        self.unsealed.protection.speed.record(size, started.elapsed());
         let metrics = self.node.local::<BackupMetrics>();
         metrics.segments.inc();
         metrics.segment_bytes.inc_by(size);

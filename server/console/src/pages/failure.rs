@@ -77,8 +77,11 @@ impl Failure {
                 parts.extend(command.map(Part::Command));
                 parts
             }
-            Reason::PropagationPending | Reason::ProtectionPending => {
+            Reason::PropagationPending => {
                 vec![notice(Tone::Info, "The change is committed", "Submit again to wait until it is complete.")]
+            }
+            _ if self.refusal.cause() == Some(Cause::Committed) => {
+                vec![notice(Tone::Warning, "The change is not backed up yet", "Submit again to wait until it is.")]
             }
             _ if self.refusal.cause() == Some(Cause::EtagMismatch) => {
                 let text = "Your change was not made. Check the resource, and submit the form again.";

@@ -13,6 +13,7 @@ pub mod authority;
 pub mod connection_limits;
 pub mod copy;
 pub mod destination_contents;
+pub mod destination_speed;
 pub mod disks;
 pub mod drain;
 pub mod election_wait;

@@ -8,17 +8,23 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use state::{Durability, NodeChange, NodeCommand, Placement, Proposal};
-use types::{Reason, Refusal, Revision, Time};
+use types::{Cause, Reason, Refusal, Revision, Time};
 
 use crate::common::{clock, trace};
+use crate::node::destination_speed::DestinationSpeed;
 use crate::node::unsealed::UnsealedNode;
 
 /// How long one call waits for its entry to be protected. Clients retry to keep waiting.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// What a caller must know about a change that is committed, but not protected.
+pub(super) const UNPROTECTED_RISK: &str = "it is not in the backup destination or another site yet, so a restore, or a \
+                                           recovery after the loss or rollback of the disks, would undo it";
 
 /// What this node knows about the backup destination and the other sites.
 #[derive(Debug)]
 pub struct ProtectionMonitor {
+    /// How fast this node writes to the destination.
+    pub speed: DestinationSpeed,
     placement: Placement,
     /// When the current failure began, and its most recent error.
     failure: Mutex<Option<(Instant, String)>>,
@@ -47,7 +53,8 @@ pub struct DestinationStatus {
 impl ProtectionMonitor {
     pub(crate) fn new(placement: Placement) -> Self {
         let may_serve = AtomicBool::new(placement.destination_site.is_none());
-        Self { placement, failure: Mutex::default(), may_serve, is_stalled: AtomicBool::new(false) }
+        let speed = DestinationSpeed::default();
+        Self { speed, placement, failure: Mutex::default(), may_serve, is_stalled: AtomicBool::new(false) }
     }
 
     /// Returns the status that `cluster status` shows.
@@ -56,6 +63,17 @@ impl ProtectionMonitor {
         let failure = self.failure.lock().clone();
         let failure = failure.map(|(began, reason)| DestinationFailure { since: clock::wall_at(began), reason });
         DestinationStatus { is_configured, failure }
+    }
+
+    /// Adds what this node knows about why entries are not protected to a refusal. Only an admin learns the
+    /// destination's error.
+    pub fn explain(&self, refusal: Refusal, is_admin: bool) -> Refusal {
+        let problem = match self.destination_status().failure {
+            Some(failure) if is_admin => format!("the backup destination is failing: {}", failure.reason),
+            Some(_) => "the backup destination is failing: ask an admin to check `chancery status`".to_owned(),
+            None => "if this lasts, an admin can find the cause with `chancery status`".to_owned(),
+        };
+        Refusal::new(refusal.reason, format!("{}; {problem}", refusal.message)).with_cause(refusal.cause())
     }
 
     /// Records why the destination is failing, or `None` if it works. Logs each change.
@@ -99,8 +117,8 @@ impl UnsealedNode {
     /// Waits until the entry at `index` is protected. Returns at once if the cluster has no protected index.
     ///
     /// # Errors
-    /// Returns [`Reason::ProtectionPending`] on timeout. The change stays committed, and a retry of the request
-    /// succeeds once it is protected.
+    /// Returns [`Reason::ProtectionPending`] on timeout, worded for the caller that made the change. The change stays
+    /// committed, and a retry of the request succeeds once it is protected.
     pub async fn await_protected(&self, index: u64) -> Result<(), Refusal> {
         if self.state().is_protected(Revision(index)) {
             return Ok(());
@@ -111,9 +129,14 @@ impl UnsealedNode {
         if tokio::time::timeout(WAIT_TIMEOUT, protected).await.is_ok_and(|view| view.is_ok()) {
             return Ok(());
         }
-        let text = "the change is committed, but is not in the backup destination or another site yet; it completes by \
-                    itself: retry with the same request ID, or ask an admin to check `chancery status`";
-        Err(Refusal::new(Reason::ProtectionPending, text))
+        let effect = if self.state().has_unprotected_material_from(Revision(index)) {
+            "the change is committed, but its new key material is not used, and a rotated key keeps its previous \
+             version:"
+        } else {
+            "the change is in effect, but"
+        };
+        let text = format!("{effect} {UNPROTECTED_RISK}; retry with the same request ID to wait until it is safe");
+        Err(Refusal::new(Reason::ProtectionPending, text).with_cause(Cause::Committed))
     }
 
     /// Waits until the changes so far are protected. Call it before refusing a change because its target is gone:
@@ -154,8 +177,8 @@ impl UnsealedNode {
             self.record_placement_boxed().await?;
         }
         if self.protection.is_stalled() && proposal.command.adds_key_material() {
-            let text = "no key can be added while changes reach neither the backup destination nor another site: try \
-                        again later, or ask an admin to check `chancery status`; existing keys still work";
+            let text = "nothing was changed, because no key can be added while changes reach neither the backup \
+                        destination nor another site: try again later";
             return Err(Refusal::new(Reason::ProtectionPending, text));
         }
         Ok(())

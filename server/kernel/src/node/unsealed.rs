@@ -61,7 +61,7 @@ pub struct UnsealedNode {
     /// The replicated log and state machine.
     pub raft: RaftHandle<StateMachine>,
     /// The cluster versions that this node supports.
-    versions: state::SupportedVersions,
+    pub(crate) versions: state::SupportedVersions,
     /// The in-memory keys.
     pub keyring: Arc<Keyring>,
     /// The lease that allows this node to serve and sign.

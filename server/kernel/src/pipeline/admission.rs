@@ -1,18 +1,23 @@
 //! Admission: decides who pays for an authenticated call, and applies the rate limits before it is executed.
 
+use std::time::Duration;
+
 use audit::{DetailValue, Event, Tenant};
 use policy::roles::ANY_AUTHENTICATED;
 use types::action::ActionKind;
 use types::{Action, LimitValues, NamespaceName, Principal, Refusal, Role};
 
 use super::authn::Caller;
+use super::mutation::plan::is_privileged;
 use super::target::Target;
 use crate::node::Node;
 use crate::node::rate_limits::{Call, Cost, Rejection};
-use crate::node::unsealed::StateView;
+use crate::node::unsealed::{StateView, UnsealedNode};
 
 /// Typical size of the field names, numbers, action and source address of an audit record.
 pub const RECORD_OVERHEAD_BYTES: usize = 220;
+/// How often a waiting revocation tries to pay for its log entry.
+const LOG_BYTES_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Charges a call, and stores in `caller` the accounts that pay for its audit records.
 ///
@@ -86,6 +91,45 @@ pub fn admit_traffic<'a>(
     admit(node, state, &mut caller, Action::HttpRequest, Some(&target), Cost::default())?;
     caller.admission.charge_audit_bytes(events.map(record_bytes).sum());
     Ok(())
+}
+
+/// Charges the caller for a log entry of `bytes`, which the backup destination must take.
+///
+/// # Errors
+/// Returns `RateLimited` if the caller or its namespace has not paid for its earlier entries yet.
+pub fn admit_log_entry(node: &Node, unsealed: &UnsealedNode, caller: &Caller, bytes: usize) -> Result<(), Refusal> {
+    take_log_bytes(unsealed, caller, bytes, false).map_err(|rejection| {
+        node.metrics.record_rate_limited(rejection.limit);
+        rejection.refusal
+    })
+}
+
+/// Like [`admit_log_entry`], for a change that revokes access. Returns false if it must wait.
+pub(super) fn admit_revocation_entry(unsealed: &UnsealedNode, caller: &Caller, bytes: usize) -> bool {
+    take_log_bytes(unsealed, caller, bytes, true).is_ok()
+}
+
+/// Waits until the caller can be charged for a revocation of `bytes`, and charges it. A caller that cancels pays
+/// nothing, so it cannot build up a debt that would block its namespace.
+pub(super) async fn await_revocation_entry(unsealed: &UnsealedNode, caller: &Caller, bytes: usize) {
+    while !admit_revocation_entry(unsealed, caller, bytes) {
+        tokio::time::sleep(LOG_BYTES_POLL_INTERVAL).await;
+    }
+}
+
+/// Admins and deployers pay nothing. They can change the limits, and their plans and migrations can be large.
+fn take_log_bytes(
+    unsealed: &UnsealedNode,
+    caller: &Caller,
+    bytes: usize,
+    is_revocation: bool,
+) -> Result<(), Rejection> {
+    let state = unsealed.state();
+    if !state.has_destination() || is_privileged(&state, caller) {
+        return Ok(());
+    }
+    let cost = unsealed.protection.speed.cost(bytes, unsealed.log_tail.bytes());
+    caller.admission.take_log_bytes(cost, is_revocation)
 }
 
 /// Returns the size of an event's leaf without encoding it. The fields that a caller can enlarge are counted exactly.

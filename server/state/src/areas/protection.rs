@@ -86,6 +86,12 @@ impl State {
         self.unprotected_table().len() > 0
     }
 
+    /// Whether the entry at `revision` added key material that is above the protected index. This reads all of it.
+    #[must_use]
+    pub fn has_unprotected_material_from(&self, revision: Revision) -> bool {
+        self.unprotected_table().iter().any(|(_, row)| row.added == revision)
+    }
+
     /// Checks that key material may produce output.
     ///
     /// # Errors

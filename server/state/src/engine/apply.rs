@@ -21,7 +21,7 @@ use crate::areas::context::ApplyContext;
 use crate::areas::description::{Actor, Description};
 use crate::model::{
     ApprovalCommand, AuditLeaf, ClusterCommand, Command, Effect, Entry, NodeCommand, Outcome, PlannedCommand,
-    PostureCommand, Proposal, Reply, UsageCommand,
+    PostureCommand, Proposal, Reply, UsageCommand, Validation,
 };
 use crate::store::State;
 
@@ -60,16 +60,30 @@ impl State {
                 idempotency::store(self, proposal, &result.reply, *index);
                 result
             }
-            Lookup::Duplicate { outcome, index } => CommandResult {
-                reply: outcome,
-                effects: Vec::new(),
-                detail: Detail::new().count("repeats_entry", index),
-                step_records: Vec::new(),
-            },
+            Lookup::Duplicate { outcome, index } => CommandResult::repeated(outcome, index),
             Lookup::Refused(refusal) => CommandResult::refused(refusal),
         };
         let record = self.append_audit_record(proposal, &description, &result);
         Outcome { reply: result.reply, record, step_records: result.step_records, effects: result.effects }
+    }
+
+    /// Returns what applying `proposal` as the next entry would result in, and changes nothing.
+    ///
+    /// It costs less than applying the entry to a copy, because it neither stores the result nor encodes the record.
+    #[must_use]
+    pub fn validate(&self, proposal: &Proposal, versions: &SupportedVersions) -> Validation {
+        let description = areas::describe(&proposal.command);
+        let result = match idempotency::lookup(self, proposal) {
+            Lookup::New => {
+                let mut copy = self.clone();
+                copy.progress_mut().index = self.index().saturating_add(1);
+                copy.execute(proposal, &description, versions)
+            }
+            Lookup::Duplicate { outcome, index } => CommandResult::repeated(outcome, index),
+            Lookup::Refused(refusal) => CommandResult::refused(refusal),
+        };
+        let event = self.audit_event(proposal, &description, &result);
+        Validation { reply: result.reply, event }
     }
 
     /// Checks and executes a proposal that is not a retry.
@@ -164,19 +178,28 @@ impl State {
         }
     }
 
-    /// Appends the result's record to the cluster audit log (`docs/spec/audit.md` §1). No record is written:
-    ///
-    /// - for a node's accepted reports about its own audit log, and an agent's report of an unchanged posture;
-    /// - for accepted leases and pruning of plaintext budgets, because each call that uses one has its own record;
-    /// - for accepted archive, delivery and backup log progress, and for pruning that changed nothing;
-    /// - for failed preconditions, because the request is authorized and proposed again;
-    /// - before the cluster is initialized.
+    /// Appends the result's record, if it has one, to the cluster audit log (`docs/spec/audit.md` §1).
     fn append_audit_record(
         &mut self,
         proposal: &Proposal,
         description: &Description<'_>,
         result: &CommandResult,
     ) -> Option<AuditLeaf> {
+        let event = self.audit_event(proposal, description, result)?;
+        let frontier = &mut self.progress_mut().audit;
+        let record = event.into_record(LogName::Cluster, frontier.size());
+        let bytes = record.to_leaf();
+        Some(AuditLeaf { index: frontier.push(&bytes), bytes })
+    }
+
+    /// Returns the audit event for a result. There is none:
+    ///
+    /// - for a node's accepted reports about its own audit log, and an agent's report of an unchanged posture;
+    /// - for accepted leases and pruning of plaintext budgets, because each call that uses one has its own record;
+    /// - for accepted archive, delivery and backup log progress, and for pruning that changed nothing;
+    /// - for failed preconditions, because the request is authorized and proposed again;
+    /// - before the cluster is initialized.
+    fn audit_event(&self, proposal: &Proposal, description: &Description<'_>, result: &CommandResult) -> Option<Event> {
         let is_periodic_report = matches!(
             proposal.command,
             Command::Node(NodeCommand::Report(_))
@@ -208,16 +231,19 @@ impl State {
         event.front_end = proposal.origin.front_end;
         event.credential.clone_from(&proposal.origin.credential);
         event.detail = result.detail.clone().merge(&proposal.origin.decision);
-        let frontier = &mut self.progress_mut().audit;
-        let record = event.into_record(LogName::Cluster, frontier.size());
-        let bytes = record.to_leaf();
-        Some(AuditLeaf { index: frontier.push(&bytes), bytes })
+        Some(event)
     }
 }
 
 impl CommandResult {
     fn refused(refusal: Refusal) -> Self {
         Self { reply: Err(refusal), effects: Vec::new(), detail: Detail::new(), step_records: Vec::new() }
+    }
+
+    /// Returns the result of a retry of the entry at `index`.
+    fn repeated(reply: Result<Reply, Refusal>, index: u64) -> Self {
+        let detail = Detail::new().count("repeats_entry", index);
+        Self { reply, effects: Vec::new(), detail, step_records: Vec::new() }
     }
 }
 

@@ -18,6 +18,15 @@ pub struct Outcome {
     pub effects: Vec<Effect>,
 }
 
+/// The result that an entry would have if it were applied next.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Validation {
+    /// The reply for the caller.
+    pub reply: Result<Reply, Refusal>,
+    /// The event of the entry's audit record, if it would have one.
+    pub event: Option<audit::Event>,
+}
+
 /// A leaf of the cluster audit log, with its index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditLeaf {

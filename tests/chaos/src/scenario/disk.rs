@@ -49,7 +49,7 @@ pub(super) async fn full(config: &ScenarioConfig, report: &mut ScenarioReport) -
             sleep_for(Duration::from_millis(200)).await;
         }
         if !config.is_single_node() {
-            harness.wait_for_writes(20).await?;
+            harness.create_keys(20).await?;
         }
         disk.clear()?;
         recoveries.push(recover_node(&mut harness, victim, from).await?);
@@ -73,7 +73,7 @@ pub(super) async fn eio(config: &ScenarioConfig, report: &mut ScenarioReport) ->
         }
         sleep_for(FAULT_DURATION.saturating_sub(from.elapsed())).await;
         if !config.is_single_node() {
-            harness.wait_for_writes(20).await?;
+            harness.create_keys(20).await?;
         }
         drop(injector);
         recoveries.push(recover_node(&mut harness, victim, from).await?);

@@ -80,6 +80,19 @@ impl Harness {
         wait_until("writes", async || self.workload.writes() >= before + count).await
     }
 
+    /// Creates `count` keys. Use this instead of [`Self::wait_for_writes`] while a node is unreachable, because the
+    /// workload's rotations then wait until that node's lease has expired.
+    pub(super) async fn create_keys(&self, count: usize) -> Result<(), BoxError> {
+        let mut in_flight = JoinSet::new();
+        for client in self.gap_clients.iter().cycle().take(count) {
+            in_flight.spawn(try_write(client.clone(), self.next_gap_key.fetch_add(1, Ordering::Relaxed)));
+        }
+        if in_flight.join_all().await.contains(&false) {
+            return Err("a key could not be created during the fault".into());
+        }
+        Ok(())
+    }
+
     /// Starts new writes until one is acknowledged, then records and returns the time elapsed since `since`.
     pub(super) async fn measure_write_gap(&mut self, since: Instant) -> Result<Duration, BoxError> {
         let mut in_flight = JoinSet::new();

@@ -51,7 +51,7 @@ pub(super) async fn one_way(config: &ScenarioConfig, report: &mut ScenarioReport
         if targets_leader {
             partitioned.harness.measure_write_gap(from).await?;
         } else {
-            partitioned.harness.wait_for_writes(20).await?;
+            partitioned.harness.create_keys(20).await?;
         }
         sleep_for(PARTITION_DURATION.saturating_sub(from.elapsed())).await;
         partitioned.heal().await?;

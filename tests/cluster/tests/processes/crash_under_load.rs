@@ -60,7 +60,8 @@ async fn random_node_crashes_lose_no_acknowledged_writes() {
 /// Kills and restarts one node per round, then checks that every node has all acknowledged writes. `choose` picks the
 /// node, given the leader's index and a random number generator.
 async fn run_crash_rounds(choose: impl Fn(usize, &mut SeededRng) -> usize) {
-    let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    // A new version waits until the killed node's lease has expired.
+    let mut cluster = Cluster::start(ClusterSpec { short_lease: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
     let node_clients = [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await];
     let load = Arc::new(LoadState::default());

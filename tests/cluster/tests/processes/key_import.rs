@@ -95,7 +95,8 @@ async fn assert_imported_versions(client: &Client, key: &str, secrets: &[u32]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn import_applies_once_despite_leader_crashes() {
-    let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    // A new version waits until the killed node's lease has expired.
+    let mut cluster = Cluster::start(ClusterSpec { short_lease: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
     let wrapping_public_key = create_wrapping_key(&client).await;
     let first = import_request(

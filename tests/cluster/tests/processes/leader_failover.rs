@@ -121,7 +121,8 @@ pub(crate) async fn assert_versions_on_all_nodes(cluster: &Cluster, name: &str, 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn rotation_applies_once_despite_leader_crashes() {
-    let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    // A new version waits until the killed node's lease has expired.
+    let mut cluster = Cluster::start(ClusterSpec { short_lease: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
     let name = create_destroyable_key(&client).await;
     let duration = measure_rotation(&client, &name).await;

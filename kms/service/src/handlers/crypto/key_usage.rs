@@ -153,10 +153,32 @@ async fn consume<'a>(
     match try_consume(context, key_use, amount).await {
         Ok((number, consumed)) => recheck_after_wait(context, key_use, number, consumed),
         Err(QuotaError::MaybeStale(refusal)) => {
-            Box::pin(consume_with_fresh_state(context, key_use, amount, retry, refusal)).await
+            let consumed = Box::pin(consume_with_fresh_state(context, key_use, amount, retry, refusal)).await;
+            consumed.map_err(|refusal| explain_pending_rotation(context, key_use, refusal))
         }
         Err(QuotaError::Refused(refusal)) => Err(refusal),
     }
+}
+
+/// Adds the cause to the refusal of an exhausted primary version whose replacement must be protected first.
+///
+/// Neither can give way: the usage limit is a hard one, and a restore would lose what an unprotected version encrypts.
+fn explain_pending_rotation(context: &QueryContext<'_>, key_use: KeyUse<'_>, refusal: Refusal) -> Refusal {
+    let KeyUse { key: (namespace, name), version, .. } = key_use;
+    let state = context.unsealed.state();
+    let is_due = state.key(namespace, name).is_some_and(|key| {
+        version.is_none_or(|version| version == key.primary)
+            && key.is_usage_rotation_due(state.usage(&key.id, key.primary))
+    });
+    if refusal.reason != Reason::UsageExhausted || !is_due || state.protection().index.is_none() {
+        return refusal;
+    }
+    let message = format!(
+        "{}; its automatic rotation is due, but a new version is used only once it is in the backup destination or \
+         another site",
+        refusal.message
+    );
+    context.unsealed.protection.explain(Refusal::new(refusal.reason, message), context.caller.is_admin(&state))
 }
 
 /// Retries with a newer state. Returns `refusal` if there is none.

@@ -10,7 +10,7 @@ use kernel::common::resource_name;
 use kernel::node::rate_limits::Cost;
 use kernel::node::unsealed::StateView;
 use kernel::pipeline::access::Access;
-use kernel::pipeline::admission::RECORD_OVERHEAD_BYTES;
+use kernel::pipeline::admission::{RECORD_OVERHEAD_BYTES, admit_log_entry};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::authz::reauthorize;
 use kernel::pipeline::query::{Query, QueryContext, trim};
@@ -80,8 +80,12 @@ impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
                 // A concurrent call may have stored its own keys, so use those in the state.
                 Ok(()) => state = refresh_protected(context, &subjects).await?,
                 // The client retries a failed call, but not a failed item.
-                Err(refusal) if refusal.reason == Reason::NoQuorum => return Err(refusal),
-                Err(refusal) if refusal.reason == Reason::ProtectionPending && is_all_missing => return Err(refusal),
+                Err(refusal) if matches!(refusal.reason, Reason::NoQuorum | Reason::RateLimited) => {
+                    return Err(refusal);
+                }
+                Err(refusal) if refusal.reason == Reason::ProtectionPending && is_all_missing => {
+                    return Err(context.unsealed.protection.explain(refusal, context.caller.is_admin(&state)));
+                }
                 Err(refusal) => not_created = refusal,
             }
         }
@@ -193,7 +197,11 @@ async fn refresh_protected(context: &QueryContext<'_>, subjects: &BTreeSet<Subje
         return Ok(state);
     }
     match context.unsealed.await_protected(state.protection().awaited.0).await {
-        Err(refusal) if unprotected == subjects.len() => Err(refusal),
+        Err(_) if unprotected == subjects.len() => {
+            let text = "the keys of these subjects are new and cannot be used until they are backed up: try again";
+            let refusal = Refusal::new(Reason::ProtectionPending, text);
+            Err(context.unsealed.protection.explain(refusal, context.caller.is_admin(&state)))
+        }
         _ => refresh(context).await,
     }
 }
@@ -226,9 +234,10 @@ async fn create_keys(
     // Try it on a copy first. Otherwise every call to a namespace that is over its quota would add a log entry.
     let proposal = context.unsealed.node_proposal(context.unsealed.node, command.clone());
     State::clone(state).apply(&Entry { index: state.index() + 1, proposal }).reply?;
-    // The entry's audit record names this node, but the caller causes it.
-    context.caller.admission.charge_audit_bytes(RECORD_OVERHEAD_BYTES as u64);
+    // The entry and its audit record name this node, but the caller causes them.
     let bytes = state::codec::encode_command(&command).len();
+    admit_log_entry(context.node, context.unsealed, context.caller, bytes)?;
+    context.caller.admission.charge_audit_bytes(RECORD_OVERHEAD_BYTES as u64);
     let turn = context.unsealed.proposals.wait_for_turn(context.tenant(), bytes).await?;
     let unsealed = context.node.unsealed()?;
     kernel::pipeline::run_to_completion(async move {

@@ -394,7 +394,7 @@ impl Cluster {
     /// Returns a client for all nodes, authenticated as the initial operator.
     ///
     /// It repeats a slow call on another node, after as little as 30 ms. Use [`Self::node_client`] to count the uses of
-    /// a key, or to use a key right after a change that is not fenced, such as a rotation.
+    /// a key, or to use a key right after a change that is not fenced, such as its creation.
     pub(crate) async fn client(&self) -> Client {
         self.operator_client(&(0..self.nodes.len()).collect::<Vec<_>>()).await
     }

@@ -18,6 +18,7 @@ use types::{NodeId, Reason, Refusal, Revision};
 use crate::common::clock::ClockReading;
 use crate::common::grpc_status::refusal;
 use crate::common::trace;
+use crate::node::protection::UNPROTECTED_RISK;
 use crate::node::unsealed::{ProposalError, UnsealedNode};
 
 /// How long one `AwaitApplied` call waits for a node to apply an entry before it is repeated.
@@ -93,8 +94,26 @@ impl UnsealedNode {
     /// # Errors
     /// Returns the errors of [`UnsealedNode::fence`] and [`UnsealedNode::await_protected`].
     pub async fn complete_revocation(&self, index: u64, fence_term: FenceTerm) -> Result<(), ProposalError> {
-        self.fence(index, fence_term).await?;
+        match self.fence(index, fence_term).await {
+            Err(ProposalError::Refused(refusal)) if !self.state().is_protected(Revision(index)) => {
+                return Err(Refusal::new(refusal.reason, format!("{}; {UNPROTECTED_RISK}", refusal.message)).into());
+            }
+            fenced => fenced?,
+        }
         self.await_protected(index).await.map_err(ProposalError::Refused)
+    }
+
+    /// Waits until no node can use the primary version from before the rotation at `index`. Returns the log index from
+    /// which the new version is the primary.
+    ///
+    /// # Errors
+    /// Returns the errors of [`UnsealedNode::await_protected`] and [`UnsealedNode::fence`].
+    pub(crate) async fn complete_rotation(&self, index: u64, fence_term: FenceTerm) -> Result<u64, ProposalError> {
+        self.await_protected(index).await?;
+        // The version becomes the primary in the entry that protects it, which a later leader may have proposed.
+        let applied = self.state().index();
+        self.fence(applied, if applied == index { fence_term } else { FenceTerm::Confirmed }).await?;
+        Ok(applied)
     }
 
     /// Waits for the fences that this node has started, if it is the leader. A timeout is not reported as
@@ -309,8 +328,8 @@ fn propagation_pending(blocking_nodes: &BTreeMap<NodeId, Duration>) -> Refusal {
     // Round up, so that the client does not retry too early.
     let longest = blocking_nodes.values().max().map_or(0, |remaining| remaining.as_secs().saturating_add(1));
     let text = format!(
-        "the change is committed, but {} may serve the previous state for up to {longest} s more: \
-         repeat the same request to wait for propagation",
+        "the change is in effect, except on {}, which may serve the previous state for up to {longest} s more: \
+         retry with the same request ID to wait until it is in effect everywhere",
         nodes.join(" and ")
     );
     Refusal::new(Reason::PropagationPending, text)
@@ -323,7 +342,7 @@ fn propagation_unconfirmed(error: &raft::ReadError) -> ProposalError {
         return ProposalError::NotLeader;
     }
     let text = format!(
-        "the change is committed, but this node cannot confirm its propagation to every node ({error}): \
+        "the change is in effect on this node, which cannot confirm that it has reached every node ({error}): \
          try again with the same request ID"
     );
     Refusal::new(Reason::PropagationPending, text).into()

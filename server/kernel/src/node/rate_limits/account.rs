@@ -47,6 +47,9 @@ pub(super) struct Account {
     pub(super) denied_calls: Bucket,
     pub(super) audience_bytes: Bucket,
     pub(super) rsa_operations: Bucket,
+    log_bytes: Bucket,
+    /// Has the same limit, and pays for small revocations, so that no other change can delay them.
+    revocation_log_bytes: Bucket,
     /// Pays for the calls that must work even though another limit is exceeded.
     pub(super) reserve: RateLimiter,
     streams_max: (Limit, u64),
@@ -129,6 +132,8 @@ impl Accounts {
             denied_calls: bucket(Limit::PrincipalDeniedCalls, Limit::NamespaceDeniedCalls),
             audience_bytes: bucket(Limit::PrincipalAudienceBytes, Limit::NamespaceAudienceBytes),
             rsa_operations: bucket(Limit::PrincipalRsaOperations, Limit::NamespaceRsaOperations),
+            log_bytes: bucket(Limit::PrincipalLogBytes, Limit::NamespaceLogBytes),
+            revocation_log_bytes: bucket(Limit::PrincipalLogBytes, Limit::NamespaceLogBytes),
             streams_max: select(Limit::PrincipalStreams, Limit::NamespaceStreams),
             open_streams,
             overrides: overrides.clone(),
@@ -138,6 +143,11 @@ impl Accounts {
 }
 
 impl Account {
+    /// Returns the bucket that pays for a log entry.
+    pub(super) const fn log_bucket(&self, is_small_revocation: bool) -> &Bucket {
+        if is_small_revocation { &self.revocation_log_bytes } else { &self.log_bytes }
+    }
+
     pub(super) fn open_stream(&self) -> Result<StreamPermit, Excess> {
         let already_open = self.open_streams.fetch_add(1, Ordering::Relaxed);
         let permit = StreamPermit(Arc::clone(&self.open_streams));

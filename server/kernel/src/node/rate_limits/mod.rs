@@ -32,6 +32,8 @@ use crate::limits::{
 const NO_SHARE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// What a call takes from the reserve before it runs, so that concurrent calls cannot overdraw it.
 const RESERVE_DEPOSIT_BYTES: u64 = 128;
+/// The largest log entry that the reserve, or the bucket for revocations, pays for. A larger one would use them up.
+const SMALL_ENTRY_BYTES_MAX: u64 = 4 * 1_024;
 const USER_INFO_READS_PER_SECOND: u64 = 40;
 const DISK_RESERVED: &str = "the node's disk is nearly full, and the remaining space is reserved for cluster admins: free \
                              space in its data directory";
@@ -264,6 +266,23 @@ impl Admission {
             }
         }
         self.throttles.iter().for_each(|throttle| throttle.charge(bytes));
+    }
+
+    /// Charges the size of a log entry, unless an account is still in debt from earlier ones. An entry of any size can
+    /// therefore be admitted.
+    pub(crate) fn take_log_bytes(&self, bytes: u64, is_revocation: bool) -> Result<(), Rejection> {
+        let is_small = bytes <= SMALL_ENTRY_BYTES_MAX;
+        let is_small_revocation = is_small && is_revocation;
+        for (payer, account) in ["the caller", "the namespace"].into_iter().zip(&self.accounts) {
+            let Some(account) = account else { continue };
+            let Err(excess) = account.log_bucket(is_small_revocation).take(0) else { continue };
+            if self.is_incident_response && is_small && self.take_reserve(bytes).is_ok() {
+                return Ok(());
+            }
+            return Err(exceeded(payer, excess));
+        }
+        self.accounts.iter().flatten().for_each(|account| account.log_bucket(is_small_revocation).charge(bytes));
+        Ok(())
     }
 
     /// Returns whether a namespace pays for the call.

@@ -87,6 +87,61 @@ async fn audit_bytes_are_charged_to_the_whole_namespace() {
     assert_eq!(other(), None);
 }
 
+/// Admits a change with a log entry of `bytes`. An error is the name of the exceeded limit.
+fn write(limits: &RateLimits, caller: (&str, &str), action: Action, bytes: u64) -> Result<(), &'static str> {
+    let is_revocation = matches!(action, Action::DisableKey | Action::ApplyPolicies);
+    admit(limits, caller, action)?.take_log_bytes(bytes, is_revocation).map_err(|rejection| rejection.limit)
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_leaves_most_of_a_slow_destination_to_others() {
+    const SECONDS: u64 = 80;
+    for bytes in [500, 16_000, 750_000] {
+        let limits = RateLimits::new(LimitValues::new());
+        let mut written = 0;
+        for _ in 0..SECONDS {
+            for caller in ["operators/eve", "operators/mallory", APP] {
+                while write(&limits, (caller, "pay"), Action::CreateKey, bytes).is_ok() {
+                    written += bytes;
+                }
+            }
+            assert_eq!(write(&limits, ("operators/ann", "web"), Action::CreateKey, 1_000), Ok(()));
+            advance(Duration::from_secs(1)).await;
+        }
+        let rate = written / SECONDS;
+        assert!((60_000..170_000).contains(&rate), "{rate} bytes a second in entries of {bytes}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_entry_is_admitted_and_paid_for_afterward() {
+    let limits = RateLimits::new(LimitValues::new());
+    let ann = ("operators/ann", "pay");
+    assert_eq!(write(&limits, ann, Action::CreateKey, 1_000), Ok(()));
+    assert_eq!(write(&limits, ann, Action::BatchWriteEntries, 3 << 20), Ok(()));
+    assert_eq!(write(&limits, ann, Action::CreateKey, 1_000), Err("principal_log_bytes_per_second"));
+    assert_eq!(write(&limits, (APP, "pay"), Action::CreateKey, 1_000), Err("namespace_log_bytes_per_second"));
+    assert!(admit(&limits, (APP, "pay"), Action::Encrypt).is_ok(), "keys still work");
+    assert_eq!(write(&limits, ann, Action::DisableKey, 1_000), Ok(()));
+    advance(Duration::from_secs(60)).await;
+    assert_eq!(write(&limits, ann, Action::CreateKey, 1_000), Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_revocation_waits_only_for_other_small_revocations() {
+    const OTHER: &str = "spiffe://td/ns/pay/other";
+    let limits = RateLimits::new(LimitValues::new());
+    assert_eq!(write(&limits, (OTHER, "pay"), Action::ApplyPolicies, 3 << 20), Ok(()));
+    assert_eq!(write(&limits, (APP, "pay"), Action::ApplyPolicies, 20_000), Err("namespace_log_bytes_per_second"));
+    assert_eq!(write(&limits, (APP, "pay"), Action::DisableKey, 1_000), Ok(()));
+
+    let flood = |caller: &str| (0..200).find_map(|_| write(&limits, (caller, "pay"), Action::DisableKey, 4_000).err());
+    assert_eq!(flood(APP), Some("principal_log_bytes_per_second"));
+    assert!(flood(OTHER).is_some());
+    assert_eq!(flood("spiffe://td/ns/pay/third"), Some("namespace_log_bytes_per_second"));
+    assert_eq!(write(&limits, ("operators/ann", "pay"), Action::DisableKey, 1_000), Ok(()), "the reserve pays");
+}
+
 #[tokio::test(start_paused = true)]
 async fn stream_counts_until_its_admission_is_dropped() {
     let limits = limits(Limit::NamespaceStreams, 1);

@@ -4,7 +4,7 @@
 //! operations.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use audit::Detail;
 use state::IdempotencyKey;
@@ -14,9 +14,9 @@ use types::{Action, Reason, Refusal, RequestId};
 
 use super::ensure_request_id;
 use super::erased::AnyMutation;
-use super::stages::{Admitted, Outcome, authorize_mutation, estimated_record_bytes, propose_with_retries};
+use super::stages::{Admitted, Outcome, authorize_mutation, estimated_record_bytes, is_rotation, propose_with_retries};
 use crate::common::grpc_status::refusal;
-use crate::common::trace;
+use crate::common::{clock, trace};
 use crate::limits;
 use crate::node::Node;
 use crate::node::disks::Disk;
@@ -29,6 +29,12 @@ use crate::pipeline::authn::{Caller, Credentials};
 use crate::pipeline::context::{RequestContext, Response, ResponseFuture};
 use crate::pipeline::target::Target;
 use crate::pipeline::{approval, freshness, policy_time};
+
+/// How long this node repeats a rotation for its caller. It is longer than the default lease, and shorter than
+/// [`limits::REQUEST_TIMEOUT`] and the default timeouts of Vault's and AWS's clients.
+const ROTATION_WAIT_MAX: Duration = Duration::from_secs(45);
+/// Delay between those attempts, each of which also waits for the fence.
+const ROTATION_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs a mutation through the request pipeline.
 pub(in crate::pipeline) fn serve(
@@ -48,12 +54,22 @@ async fn accept_and_execute(
     let RequestContext { credentials, wait, .. } = context;
     let pipeline = async {
         let unsealed = node.accept_request(message.action())?;
+        // Without a request ID, as in the Vault and AWS KMS APIs, each retry by the caller would add a version.
+        let repeats_for_caller = is_rotation(message.action()) && message.request_id().is_empty();
         ensure_request_id(message.request_id());
         // Authenticate here, so that unauthenticated requests are never forwarded to the leader.
         let caller = authenticate_fresh(node, &unsealed, &message, &credentials).await;
         let caller = caller
             .inspect_err(|refusal| count_authn_failure(node, message.action(), &credentials, message.jwt(), refusal))?;
-        match execute_on_leader(node, &unsealed, &scope, &message, &caller, wait).await {
+        let result = loop {
+            match execute_on_leader(node, &unsealed, &scope, &message, &caller, wait).await {
+                Err(Refusal { reason: Reason::PropagationPending, .. })
+                    if repeats_for_caller && scope.started.elapsed() < ROTATION_WAIT_MAX => {}
+                result => break result,
+            }
+            tokio::time::sleep(ROTATION_RETRY_DELAY).await;
+        };
+        match result {
             Err(refusal) if refusal.reason == Reason::ApprovalRequired && !message.validate_only() => {
                 let request = message.encode_for_approval();
                 Err(approval::request_approval(node, &unsealed, &caller, message.action(), request, refusal).await)
@@ -229,7 +245,16 @@ pub(in crate::pipeline) async fn execute(
             return Err(ProposalError::NotLeader);
         }
         Ok(Outcome::Applied { response, index }) => return Ok((response?, index)),
+        // The record is the one that `apply` would have written, so that searches and detection rules need only one.
+        Ok(Outcome::Invalid { refusal, mut event }) => {
+            event.at = clock::wall();
+            unsealed.record_audit(*event).await?;
+            return Err(refusal.into());
+        }
         // `apply` recorded none of the other outcomes, so their audit record is written below.
+        Err(ProposalError::Refused(refusal)) if refusal.reason == Reason::ProtectionPending => {
+            (Err(unsealed.protection.explain(refusal, caller.is_admin(&unsealed.state()))), 0)
+        }
         Err(ProposalError::Refused(refusal)) => (Err(refusal), 0),
         Ok(Outcome::Replayed { response, entry, index }) => {
             (response.map(|response| (response, Detail::new().count("repeats_entry", entry))), index)

@@ -5,18 +5,22 @@
 //! ```text
 //! Admitted ─ authorize ─▶ Authorized ─ check_before_prepare ─▶ Preparable ─ prepare ─▶ Inputs
 //!
-//! Admitted ─ authorize ─▶ Authorized ─ build(&Inputs) ─▶ Built ─ charge ─▶ Charged ─ propose ─▶ Applied ─ finish
+//! Admitted ─ authorize ─▶ Authorized ─ build(&Inputs) ─▶ Built ─ validate ─▶ Validated
+//!
+//! Validated ─ charge ─▶ Charged ─ propose ─▶ Applied ─ finish
 //! ```
 //!
-//! The first line runs once, and the second once for each attempt.
+//! The first line runs once, and the others for each attempt.
 
 use std::sync::Arc;
 
+use audit::Event;
 use state::rows::IdempotencyRecord;
 use state::{
     ApprovalCommand, Command, Durability, Entry as LogEntry, IdempotencyKey, Proposal, ProtectionCommand, Reply, State,
+    Validation,
 };
-use types::{Principal, Reason, Refusal, Revision};
+use types::{Action, Principal, Reason, Refusal, Revision};
 
 use super::erased::AnyMutation;
 use super::plan::{Validator, is_deployer, is_privileged};
@@ -27,7 +31,9 @@ use crate::limits;
 use crate::node::Node;
 use crate::node::fence::FenceTerm;
 use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
-use crate::pipeline::admission::RECORD_OVERHEAD_BYTES;
+use crate::pipeline::admission::{
+    RECORD_OVERHEAD_BYTES, admit_log_entry, admit_revocation_entry, await_revocation_entry, record_bytes,
+};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::authorization::Authorization;
 use crate::pipeline::authz::authorize_request;
@@ -52,10 +58,12 @@ pub(super) enum Outcome {
     Replayed { response: Result<Vec<u8>, Refusal>, entry: u64, index: u64 },
     /// The request is a successful dry run. Nothing was proposed.
     DryRun(Vec<u8>),
+    /// `apply` would refuse the entry, and record `event`. Nothing was proposed or audited.
+    Invalid { refusal: Refusal, event: Box<Event> },
 }
 
-/// Authorizes, builds and proposes a request's command. If `apply` finds that the state behind the decision has changed
-/// (invariant 5), starts again from authorization, up to [`limits::MUTATION_ATTEMPTS_MAX`] attempts in all.
+/// Authorizes, builds, validates and proposes a request's command. If `apply` finds that the state behind the decision
+/// has changed (invariant 5), starts again from authorization, up to [`limits::MUTATION_ATTEMPTS_MAX`] attempts in all.
 ///
 /// # Errors
 /// Fails if nothing was proposed, if every attempt conflicted, if the entry's fate is unknown, or if a committed
@@ -63,8 +71,11 @@ pub(super) enum Outcome {
 pub(super) async fn propose_with_retries(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
     let outcome = run_stages(request).await;
     if let Err(ProposalError::Refused(refusal))
-    | Ok(Outcome::Applied { response: Err(refusal), .. } | Outcome::Replayed { response: Err(refusal), .. }) =
-        &outcome
+    | Ok(
+        Outcome::Applied { response: Err(refusal), .. }
+        | Outcome::Replayed { response: Err(refusal), .. }
+        | Outcome::Invalid { refusal, .. },
+    ) = &outcome
         && refusal.reason == Reason::NotFound
     {
         request.unsealed.await_earlier_changes().await?;
@@ -73,7 +84,7 @@ pub(super) async fn propose_with_retries(request: Admitted<'_>) -> Result<Outcom
 }
 
 async fn run_stages(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
-    let Admitted { unsealed, message, caller, target, .. } = request;
+    let Admitted { node, unsealed, message, caller, .. } = request;
 
     // 1. Answer a retry from its idempotency record.
     if let Some(replayed) = request.replay().await? {
@@ -87,9 +98,7 @@ async fn run_stages(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
     let inputs = preparable.prepare().await;
     let mut turns = Turns::default();
     if inputs.is_ok() {
-        let tenant = caller.tenant(&unsealed.state(), target.containing_namespace());
-        turns.wait_for_tenant(unsealed, tenant, message.encoded_len()).await?;
-        request.compile_policies().await;
+        request.wait_for_turn(&mut turns).await?;
     }
 
     // 3. An earlier copy of the request may have been applied during those waits, and can be why `prepare` failed.
@@ -97,29 +106,54 @@ async fn run_stages(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
         return Ok(replayed);
     }
     let inputs = inputs?;
+    if message.validate_only() {
+        let built = stale_state.check(|| request.authorize()?.build(&inputs)).await?;
+        return Ok(Outcome::DryRun(built.dry_run()?));
+    }
 
     for attempts_left in (0..limits::MUTATION_ATTEMPTS_MAX).rev() {
-        // 4. Authorize against the current state, and build the proposal from that same state.
-        let build = || request.authorize()?.build(&inputs);
-        let mut built = stale_state.check(build).await?;
-        if message.validate_only() {
-            return Ok(Outcome::DryRun(built.dry_run()?));
-        }
+        let mut is_paid = false;
+        let validated = loop {
+            // 4. Authorize against the current state. Build and validate the proposal against that same state.
+            let validated = match stale_state.check(|| request.authorize()?.build(&inputs)?.validate()).await {
+                Ok(validated) => validated,
+                Err(Invalid { refusal, event: Some(event) }) => return Ok(Outcome::Invalid { refusal, event }),
+                Err(Invalid { refusal, event: None }) => return Err(refusal.into()),
+            };
+            let is_revocation = validated.proposal.command.requires_fence();
 
-        // 5. Revocations that need no role go one at a time. Those that went first have invalidated our proposal.
-        if needs_no_role && built.proposal.command.requires_fence() && !turns.is_in_revocation_gate() {
+            // 5. Pay for the entry's bytes. A revocation is not refused, but waits, without holding back other changes.
+            if !is_paid {
+                is_paid = true;
+                let bytes = state::codec::encode_proposal(&validated.proposal).len();
+                if !is_revocation {
+                    admit_log_entry(node, unsealed, caller, bytes)?;
+                } else if !admit_revocation_entry(unsealed, caller, bytes) {
+                    turns = Turns::default();
+                    await_revocation_entry(unsealed, caller, bytes).await;
+                    request.wait_for_turn(&mut turns).await?;
+                    if let Some(replayed) = request.replay().await? {
+                        return Ok(replayed);
+                    }
+                    continue;
+                }
+            }
+
+            // 6. Revocations that need no role go one at a time. Those that go first invalidate our proposal.
+            if !needs_no_role || !is_revocation || turns.is_in_revocation_gate() {
+                break validated;
+            }
             turns.enter_revocation_gate(unsealed).await;
-            built = stale_state.check(build).await?;
-        }
+        };
 
-        // 6. Commit. Unless the preconditions failed, the result is final.
+        // 7. Commit. Unless the preconditions failed, the result is final.
         let applied;
-        (applied, turns) = built.charge().propose(turns).await?;
+        (applied, turns) = validated.charge().propose(turns).await?;
         if !applied.is_conflict() {
             return applied.finish(inputs, turns).await;
         }
 
-        // 7. Hold back the changes that could make the next attempt conflict too.
+        // 8. Hold back the changes that could make the next attempt conflict too.
         if attempts_left == 1 && is_privileged(&unsealed.state(), caller) {
             turns.run_alone(unsealed).await;
         } else if attempts_left > 0 {
@@ -147,6 +181,12 @@ pub(super) fn estimated_record_bytes(message: &AnyMutation) -> u64 {
     (RECORD_OVERHEAD_BYTES + message.encoded_len()).min(limits::AUDIT_LEAF_BYTES_MAX) as u64
 }
 
+/// Returns whether a request can change a key's primary version. Every front end rotates through these actions, and a
+/// plan can contain none of them. Automatic rotations are not requests, so they wait for no node.
+pub(super) const fn is_rotation(action: Action) -> bool {
+    matches!(action, Action::RotateKey | Action::ActivateKeyVersion | Action::ImportKeyVersion)
+}
+
 /// Allows a request one linearizable read before it is refused. Our state may be stale, even on the leader.
 struct StaleStateRetry<'a> {
     unsealed: &'a UnsealedNode,
@@ -155,7 +195,7 @@ struct StaleStateRetry<'a> {
 
 impl StaleStateRetry<'_> {
     /// Runs `stage`. If this is the request's first refusal, catches up and runs it again. Fails without a quorum.
-    async fn check<T>(&mut self, stage: impl Fn() -> Result<T, Refusal>) -> Result<T, Refusal> {
+    async fn check<T, E: From<Refusal>>(&mut self, stage: impl Fn() -> Result<T, E>) -> Result<T, E> {
         match stage() {
             Err(_) if !self.is_used => self.is_used = true,
             result => return result,
@@ -195,6 +235,8 @@ impl<'a> Admitted<'a> {
         let Some(record) = self.authorize().ok().and_then(Authorized::idempotency_record) else { return Ok(None) };
         if record.fenced {
             self.unsealed.complete_revocation(record.index, FenceTerm::Confirmed).await?;
+        } else if record.outcome.is_ok() && is_rotation(self.message.action()) {
+            self.unsealed.complete_rotation(record.index, FenceTerm::Confirmed).await?;
         } else if record.awaits_protection {
             self.unsealed.await_protected(record.index).await?;
         }
@@ -202,6 +244,14 @@ impl<'a> Admitted<'a> {
         let response = record.outcome.and_then(|reply| self.response(&state, Prepared::default(), &reply));
         let index = if record.awaits_protection && !record.fenced { state.index() } else { record.index };
         Ok(Some(Outcome::Replayed { response, entry: record.index, index }))
+    }
+
+    /// Waits until the request's tenant may propose it.
+    async fn wait_for_turn(self, turns: &mut Turns) -> Result<(), Refusal> {
+        let tenant = self.caller.tenant(&self.unsealed.state(), self.target.containing_namespace());
+        turns.wait_for_tenant(self.unsealed, tenant, self.message.encoded_len()).await?;
+        self.compile_policies().await;
+        Ok(())
     }
 
     /// Compiles the target's policies if they have changed, so that [`Self::authorize`] does not block the thread.
@@ -272,7 +322,7 @@ impl<'a> Authorized<'a> {
         };
         // Check before proposing, so that the same request ID can be used again once the request is approved.
         state.check_approved(&proposal)?;
-        Ok(Built { request, proposal })
+        Ok(Built { request, state, proposal })
     }
 }
 
@@ -290,9 +340,10 @@ impl Preparable<'_> {
     }
 }
 
-/// A complete proposal. Its preconditions are those of the state against which it was authorized.
+/// A complete proposal. Its preconditions are those of `state`, against which it was authorized.
 struct Built<'a> {
     request: Admitted<'a>,
+    state: StateView,
     proposal: Proposal,
 }
 
@@ -309,29 +360,57 @@ impl<'a> Built<'a> {
         self.request.response(&scratch, Prepared::default(), &reply)
     }
 
-    /// Charges a tenant for the part of a revocation's audit record that exceeds the estimate. A small request can
-    /// remove large rows, so the change is tried on a copy of the state.
-    fn charge(self) -> Charged<'a> {
-        let Admitted { unsealed, message, caller, .. } = self.request;
-        if !caller.admission.has_namespace() || !self.proposal.command.requires_fence() {
-            return Charged(self);
+    /// Keeps a proposal that `apply` would refuse out of the log, where it would be replicated and backed up.
+    fn validate(self) -> Result<Validated<'a>, Invalid> {
+        let Self { request, state, proposal } = self;
+        let Validation { reply, event } = state.validate(&proposal, &request.unsealed.versions);
+        match reply {
+            Ok(_) => Ok(Validated { request, proposal, record_bytes: event.as_ref().map_or(0, record_bytes) }),
+            Err(refusal) => Err(Invalid { refusal, event: event.map(Box::new) }),
         }
-        let mut scratch = State::clone(&unsealed.state());
-        let outcome = scratch.apply(&LogEntry { index: scratch.index() + 1, proposal: self.proposal.clone() });
-        let record_bytes = outcome.record.map_or(0, |record| record.bytes.len() as u64);
-        caller.admission.charge_audit_bytes(record_bytes.saturating_sub(estimated_record_bytes(message)));
+    }
+}
+
+/// A refusal before the proposal, with the audit event that `apply` would have recorded, if there is one.
+struct Invalid {
+    refusal: Refusal,
+    event: Option<Box<Event>>,
+}
+
+impl From<Refusal> for Invalid {
+    fn from(refusal: Refusal) -> Self {
+        Self { refusal, event: None }
+    }
+}
+
+/// A proposal that `apply` accepts, unless an entry ahead of it changes the state.
+struct Validated<'a> {
+    request: Admitted<'a>,
+    proposal: Proposal,
+    /// The size of its audit record.
+    record_bytes: u64,
+}
+
+impl<'a> Validated<'a> {
+    /// Charges a tenant for the part of a revocation's audit record that exceeds the estimate. A small request can
+    /// remove large rows.
+    fn charge(self) -> Charged<'a> {
+        let Admitted { message, caller, .. } = self.request;
+        if caller.admission.has_namespace() && self.proposal.command.requires_fence() {
+            caller.admission.charge_audit_bytes(self.record_bytes.saturating_sub(estimated_record_bytes(message)));
+        }
         Charged(self)
     }
 }
 
 /// A proposal that its tenant has paid for.
-struct Charged<'a>(Built<'a>);
+struct Charged<'a>(Validated<'a>);
 
 impl<'a> Charged<'a> {
     /// Proposes the entry, and returns `turns` once it is applied. A caller that cancels does not release them earlier,
     /// because its entry is still in flight.
     async fn propose(self, turns: Turns) -> Result<(Applied<'a>, Turns), ProposalError> {
-        let Built { request, proposal } = self.0;
+        let Validated { request, proposal, .. } = self.0;
         let is_revocation = proposal.command.requires_fence();
         let durability = proposal.durability();
         let adds_key_material = proposal.command.adds_key_material();
@@ -361,8 +440,9 @@ impl Applied<'_> {
         self.entry.reply.as_ref().is_err_and(|refusal| refusal.reason == Reason::Conflict)
     }
 
-    /// Builds the response, and withholds it until the change is protected (invariant 16). A revocation also waits
-    /// until no node can serve the earlier state (invariant 7). `turns` is released before those waits.
+    /// Builds the response, and withholds it until the change is protected (invariant 16). A revocation or a
+    /// rotation also waits until no node can serve the earlier state (invariant 7). `turns` is released before those
+    /// waits.
     async fn finish(self, inputs: Inputs, turns: Turns) -> Result<Outcome, ProposalError> {
         let Self {
             request,
@@ -378,6 +458,12 @@ impl Applied<'_> {
         match durability {
             _ if reply.is_err() => {}
             _ if is_revocation => unsealed.complete_revocation(index, FenceTerm::AtLeast(term)).await?,
+            _ if is_rotation(request.message.action()) => {
+                index = unsealed.complete_rotation(index, FenceTerm::AtLeast(term)).await?;
+                if state.protection().index.is_some() {
+                    state = unsealed.state();
+                }
+            }
             // The key material becomes usable in a later entry, which the response and the caller's next read must see.
             _ if adds_key_material && state.protection().index.is_some() => {
                 unsealed.await_protected(index).await?;

@@ -21,7 +21,7 @@ use crate::shared::replay_view::ReplayView;
 /// Arguments of `backup drill`.
 #[derive(Args, Debug)]
 pub(crate) struct DrillArgs {
-    /// Directory or s3://bucket/prefix with the backups [default: the destination in the configuration]
+    /// Directory or s3://, gs:// or az:// URL with the backups [default: the destination in the configuration]
     #[arg(long, value_name = "SOURCE")]
     backup: Option<PathBuf>,
     /// A node's configuration file (TOML) [default: the one that `chancery init` wrote]
@@ -97,6 +97,6 @@ pub(super) async fn run(args: DrillArgs, context: &Context) -> Result<(), Failur
 fn load_settings(file: Option<PathBuf>) -> Result<BackupConfig, Failure> {
     let file = file.map_or_else(user_config_file, Ok)?;
     Config::load(Some(&file), |_| {}).map(|config| config.backup).map_err(|error| {
-        Failure::new(Exit::Usage, error.to_string()).hint("--backup with a directory or an s3:// URL, or --config")
+        Failure::new(Exit::Usage, error.to_string()).hint("--backup with a directory or a bucket's URL, or --config")
     })
 }

@@ -79,7 +79,7 @@ pub(super) async fn list(context: &Context) -> Result<(), Failure> {
     context.print(&ListView::from_pages(fetch_all_pages(fetch).await?))
 }
 
-/// Lists the backups in a directory or an S3 prefix.
+/// Lists the backups in a directory or a bucket.
 pub(super) fn list_local(dir: &Path, context: &Context) -> Result<(), Failure> {
     let mut view = ListView::default();
     backup::list(dir).map_err(backup_failure)?.into_iter().for_each(|stored| view.add_file(dir, stored));
@@ -128,7 +128,8 @@ impl DecryptionArgs {
     }
 }
 
-/// Returns the path at which to read a backup. One in S3 is downloaded, and deleted when the second value is dropped.
+/// Returns the path at which to read a backup. One in a bucket is downloaded, and deleted when the second value is
+/// dropped.
 async fn local_copy(source: PathBuf) -> Result<(PathBuf, Option<tempfile::TempPath>), Failure> {
     run_blocking(move || {
         let download = backup::download(&source).map_err(backup_failure)?;

@@ -39,9 +39,9 @@ pub(crate) enum BackupCommand {
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// List the backups in the cluster's destination, or in a directory or S3 bucket
+    /// List the backups in the cluster's destination, or in a directory or bucket
     List {
-        /// List this local directory or s3://bucket/prefix instead of contacting a node
+        /// List this local directory or s3://, gs:// or az:// URL instead of contacting a node
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
     },
@@ -50,7 +50,7 @@ pub(crate) enum BackupCommand {
     /// With --backup-key, the state is decrypted in memory as in a restore, every key is unwrapped, and a test
     /// ciphertext is decrypted for every namespace. Nothing decrypted is written to disk.
     Verify {
-        /// Backup to verify: a file or an s3:// URL
+        /// Backup to verify: a file or an s3://, gs:// or az:// URL
         #[arg(value_name = "FILE")]
         backup: PathBuf,
         #[command(flatten)]

@@ -26,8 +26,8 @@ use crate::shared::shares::{ShareArgs, save_shares};
 /// Arguments of `backup restore`.
 #[derive(Args, Debug)]
 pub(crate) struct RestoreArgs {
-    /// Directory or s3://bucket/prefix with the backups, or one backup's file or URL [default: the destination in the
-    /// configuration]
+    /// Directory or s3://, gs:// or az:// URL with the backups, or one backup's file or URL [default: the destination
+    /// in the configuration]
     #[arg(long, value_name = "SOURCE")]
     backup: Option<PathBuf>,
     /// Stop at this time ("2026-12-30 14:00" in UTC, or with an offset such as +01:00), at the end of this day, or
@@ -67,8 +67,8 @@ pub(crate) struct RestoreArgs {
 /// Arguments of `backup copy`.
 #[derive(Args, Debug)]
 pub(crate) struct CopyArgs {
-    /// Directory or s3://bucket/prefix with the original's backups, or one backup's file or URL; after a named backup,
-    /// the log is applied up to the next restore [default: the destination in the configuration]
+    /// Directory or s3://, gs:// or az:// URL with the original's backups, or one backup's file or URL; after a named
+    /// backup, the log is applied up to the next restore [default: the destination in the configuration]
     #[arg(long, value_name = "SOURCE")]
     backup: Option<PathBuf>,
     /// Stop at this time ("2026-12-30 14:00" in UTC, or with an offset such as +01:00), at the end of this day, or

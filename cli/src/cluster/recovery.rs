@@ -39,7 +39,7 @@ const TO_REDISTRIBUTE: [&str; 7] = [
     "the new chain of each certificate issuer, to those who trust it; have them distrust the old one",
     "the new public keys of signing and asymmetric encryption keys",
     "new SCIM tokens, secret IDs, access tokens, join tokens and ACME keys",
-    "new TLS keys, credentials for S3 and audit sinks, and other secrets in the node's configuration",
+    "new TLS keys, credentials for buckets and audit sinks, and other secrets in the node's configuration",
 ];
 
 const DATA_WARNING: &str = "Existing data stays exposed until it is re-encrypted under new key versions, and the old \

@@ -27,11 +27,12 @@ siteLabel: ""
 backup:
   # Public keys from `chancery backup keygen`.
   recipients: []
-  # s3://bucket/prefix
+  # s3://bucket/prefix, gs://bucket/prefix or az://container/prefix (docs/operate/object-storage.md)
   url: ""
   # A ReadWriteMany claim that user 10001 can write, on a file system with hard links. It is mounted at /backups.
   existingClaim: ""
-  # The site that holds the destination. By default, Amazon S3 is in none, and any other destination is in each node's.
+  # The site that holds the destination. By default, a cloud's own service is in none, and any other destination is in
+  # each node's.
   site: ""
   every: 6h
   # How far back a restore can go.
@@ -44,6 +45,16 @@ s3:
   region: ""
   # The CAs that verify the endpoint, in a volume from `nodes.volumes`.
   caFile: ""
+  # If the bucket's policy requires it, the encryption that each upload asks for: AES256, aws:kms or aws:kms:dsse.
+  encryption: ""
+  kmsKeyId: ""
+  # Puts the bucket's name in the host name instead of the path.
+  virtualHosted: false
+
+# For backups in Azure Blob Storage. Credentials come from a workload identity, `nodes.env` or `nodes.envFrom`.
+azure:
+  # The storage account.
+  account: ""
 
 console:
   enabled: true
@@ -103,8 +114,10 @@ nodes:
     limits: { memory: 2Gi }
   # More tables for chancery.toml, such as [audit.archive]. See deploy/conf/chancery_full.toml.
   config: ""
-  # For example eks.amazonaws.com/role-arn.
+  # For example eks.amazonaws.com/role-arn, iam.gke.io/gcp-service-account or azure.workload.identity/client-id.
   serviceAccountAnnotations: {}
+  # For example azure.workload.identity/use.
+  podLabels: {}
   podAnnotations: {}
   env: []
   envFrom: []

@@ -352,7 +352,7 @@ pub struct ListBackupsResponse {
     /// ID of the responding node.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The node's backup destination: a directory or an S3 URL. Empty if none is configured.
+    /// The node's backup destination: a directory or a bucket's URL. Empty if none is configured.
     #[prost(string, tag = "2")]
     pub directory: ::prost::alloc::string::String,
     /// Interval between scheduled backups. Unset if the node has no destination.

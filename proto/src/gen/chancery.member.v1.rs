@@ -62,6 +62,9 @@ pub struct HelloResponse {
     /// Set while the node cannot use its backup destination.
     #[prost(message, optional, tag = "9")]
     pub destination_failure: ::core::option::Option<DestinationFailure>,
+    /// What the node's self-test found missing in a backup destination that it can use. Empty if nothing is.
+    #[prost(string, tag = "25")]
+    pub destination_warning: ::prost::alloc::string::String,
     /// Whether the node is ready (as on `/readyz`) and has enough disk space.
     #[prost(bool, tag = "10")]
     pub ready: bool,

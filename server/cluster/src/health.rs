@@ -60,6 +60,7 @@ pub(crate) fn facts<'a>(state: &State, members: &Members, probes: &'a [NodeProbe
         NodeFacts {
             id: probe.id,
             placement: probe.row.placement.as_ref(),
+            destination_warning: probe.hello.as_ref().map_or("", |hello| hello.destination_warning.as_str()),
             is_voter: members.is_stable_voter(probe.id),
             is_healthy: probe.unhealthy_reason.is_none(),
             destination_failure: failure.map(|failure| failure.reason.as_str()),

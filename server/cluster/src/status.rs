@@ -11,6 +11,7 @@ use raft::Role;
 use state::{ClockSample, NodeReport};
 
 use crate::backup::segment::keys_sha256;
+use crate::backup::self_test::SelfTestWarning;
 use crate::clones::CloneDetector;
 
 /// The result of this node's last check of the backup destination, if it was the leader.
@@ -71,6 +72,7 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
                 instance: detector.own_instance,
                 peer_address: node.peer_address.clone(),
                 clones: clones.map(|(id, peer_addresses)| wire::ClonedNode { node: id.0, peer_addresses }).collect(),
+                destination_warning: unsealed.local::<SelfTestWarning>().0.lock().clone().unwrap_or_default(),
                 hsm_problem: unsealed.keyring.hsm.problem.lock().clone().unwrap_or_default(),
                 certificate_expiries: certificates
                     .into_iter()

@@ -37,6 +37,8 @@ pub(crate) struct NodeFacts<'a> {
     pub(crate) id: NodeId,
     /// `None` until the node has recorded it. Such a node counts as part of every site.
     pub(crate) placement: Option<&'a Placement>,
+    /// What the node's self-test found missing in a destination that it can use. Empty if nothing is.
+    pub(crate) destination_warning: &'a str,
     pub(crate) is_voter: bool,
     pub(crate) is_healthy: bool,
     /// Why the node cannot use the backup destination.
@@ -147,6 +149,9 @@ impl ClusterFacts<'_> {
         for (reason, nodes) in self.group_nodes(|node| node.destination_failure) {
             risks.push(format!("the backup destination fails on {nodes}: {reason}"));
         }
+        for node in self.nodes.iter().filter(|node| !node.destination_warning.is_empty()) {
+            risks.push(format!("{} has tested the backup destination: {}", node.id, node.destination_warning));
+        }
         let destinations = self.destination_sites();
         if destinations.is_empty() {
             let text = "there is no backup destination, so losing all nodes loses every key since the last manual \
@@ -220,6 +225,7 @@ mod tests {
         let nodes = specs.iter().zip(&placements).zip(1..).map(|((words, placement), id)| NodeFacts {
             id: NodeId(id),
             placement: (placement.site != "?").then_some(placement),
+            destination_warning: if words.contains(&"undeleted") { "it does not delete" } else { "" },
             is_voter: !words.contains(&"learner"),
             is_healthy: !words.contains(&"down"),
             destination_failure: words.contains(&"failing").then_some("no log"),
@@ -286,6 +292,13 @@ mod tests {
             let planned = assess_with(nodes, all, |facts| facts.planned_survival());
             assert_eq!((planned.failures_tolerated, planned.site), (failures_tolerated, site), "{nodes}; {all}");
         }
+    }
+
+    #[test]
+    fn destination_that_does_not_delete_is_named_and_still_restores() {
+        let survival = assess("a, a undeleted", "backup=s3");
+        assert_eq!(survival.site, Restore);
+        assert_eq!(survival.risks, ["node-2 has tested the backup destination: it does not delete"]);
     }
 
     #[test]

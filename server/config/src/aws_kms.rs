@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
+use crate::bucket::parse_endpoint;
 use crate::loopback::is_loopback;
-use crate::s3::parse_endpoint;
 
 /// AWS KMS settings. Credentials come from the environment, never from this file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -47,7 +47,7 @@ impl AwsKmsSettings {
         let is_name = |name: &String| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
         let region = region.or(arn_region).or(default_region).filter(is_name);
         let region = region.ok_or("`region` must be the key's region, such as eu-west-1")?;
-        let endpoint = parse_endpoint(endpoint, ca_file.as_deref())?;
+        let endpoint = endpoint.map(|text| parse_endpoint("endpoint", &text, ca_file.as_deref())).transpose()?;
         let endpoint = endpoint.unwrap_or_else(|| format!("https://kms.{region}.amazonaws.com"));
         if endpoint.starts_with("http://")
             && !url::Url::parse(&endpoint).is_ok_and(|url| url.host_str().is_some_and(is_loopback))

@@ -58,10 +58,12 @@ fn check_all(config: &Config) -> Result<(), ConfigError> {
     if let Some(tracing) = &config.tracing {
         check("`[tracing]`", check_receiver(tracing.headers_file.as_ref(), tracing.tls.as_ref()))?;
     }
-    if let Some(ArchiveLocation::S3(bucket)) = config.audit.archive.as_ref().map(|archive| &archive.location) {
-        check("`audit.archive.ca_file`", check_roots(bucket.ca_file.as_ref()))?;
+    if let Some(ArchiveLocation::Bucket(bucket)) = config.audit.archive.as_ref().map(|archive| &archive.location) {
+        check("`audit.archive.ca_file`", check_roots(bucket.options.ca_file.as_ref()))?;
     }
-    check("`backup.ca_file`", check_roots(config.backup.bucket.as_ref().and_then(|bucket| bucket.ca_file.as_ref())))?;
+    if let Some(bucket) = &config.backup.bucket {
+        check("`backup.ca_file`", check_roots(bucket.options.ca_file.as_ref()))?;
+    }
     check("`web.authorities`", check_roots(config.web.authorities.as_ref()))?;
     // Other steps of startup report any other problem with these files.
     for (setting, path) in [

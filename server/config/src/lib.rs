@@ -9,6 +9,7 @@ mod audit;
 mod audit_archive;
 mod audit_sinks;
 mod aws_kms;
+mod bucket;
 mod compat;
 mod compliance;
 mod connections;
@@ -20,7 +21,6 @@ mod loopback;
 mod pkcs11;
 mod pki;
 mod raft;
-mod s3;
 mod signals;
 mod tls;
 mod traces;
@@ -34,10 +34,10 @@ use std::time::Duration;
 pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
 pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls, SyslogFraming};
 pub use aws_kms::{AwsKmsConfig, AwsKmsSettings};
+pub use bucket::{BucketLocation, BucketOptions, StorageApi};
 use crypto::recipients::{RECIPIENTS_MAX, Recipient, abbreviate, check_same_type};
 pub use limits::LimitSettings;
 pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};
-pub use s3::S3Location;
 use serde::Deserialize;
 pub use signals::{PollConfig, PollCredentials, PollSettings, SignalSettings};
 pub use state::SealKind;
@@ -76,9 +76,6 @@ const DRAIN_PERIOD_MAX: Millis = Millis::from_secs(60);
 
 /// The site of a node that names none.
 const SITE_DEFAULT: &str = "default";
-
-/// The site of Amazon S3, which no node can be in.
-const AMAZON_S3_SITE: &str = "Amazon S3";
 
 /// Minimum interval between scheduled backups.
 const BACKUP_INTERVAL_MIN: Millis = Millis::from_secs(60);
@@ -176,15 +173,23 @@ pub struct BackupSettings {
     pub recipients: Option<Vec<String>>,
     /// The destination of backups and the backup log, which all nodes must share. Without this or `url`, there is none.
     pub dir: Option<PathBuf>,
-    /// `s3://bucket/prefix`, instead of `dir`.
+    /// An `s3://`, `gs://` or `az://` URL, instead of `dir`.
     pub url: Option<String>,
-    /// URL of an S3-compatible service. Defaults to AWS.
+    /// URL of the storage service. Defaults to the cloud's public endpoint.
     pub endpoint: Option<String>,
-    /// The bucket's region.
+    /// S3 only: the bucket's region.
     pub region: Option<String>,
+    /// S3 only: the server-side encryption that each upload asks for.
+    pub encryption: Option<String>,
+    /// S3 only: the AWS KMS key that each upload asks for.
+    pub kms_key_id: Option<String>,
+    /// S3 only: whether the bucket's name is part of the host name instead of the path.
+    pub virtual_hosted: Option<bool>,
+    /// Azure only: the storage account.
+    pub account: Option<String>,
     /// PEM file with the CAs that verify the endpoint. Defaults to the system trust store.
     pub ca_file: Option<PathBuf>,
-    /// The site whose loss would also take the destination. Defaults to the node's own, unless it is Amazon S3.
+    /// The site whose loss would also take the destination. Defaults to the node's own, unless it is a cloud's service.
     pub site: Option<String>,
     /// Interval between scheduled backups, for example `6h`. At least one minute.
     pub every: Option<String>,
@@ -300,8 +305,8 @@ pub struct BackupConfig {
     pub recipients: Vec<Recipient>,
     /// Directory for scheduled backups.
     pub dir: Option<PathBuf>,
-    /// S3 location for scheduled backups. At most one of this and `dir` is set.
-    pub bucket: Option<S3Location>,
+    /// Bucket for scheduled backups. At most one of this and `dir` is set.
+    pub bucket: Option<BucketLocation>,
     /// The site of the destination, if it is configured.
     pub site: Option<String>,
     /// Interval between scheduled backups.
@@ -311,7 +316,7 @@ pub struct BackupConfig {
 }
 
 impl BackupConfig {
-    /// Returns the directory or the S3 URL of scheduled backups, if one is configured.
+    /// Returns the directory or the bucket's URL of scheduled backups, if one is configured.
     #[must_use]
     pub fn destination(&self) -> Option<String> {
         self.bucket.as_ref().map(ToString::to_string).or_else(|| self.dir.as_ref().map(|dir| dir.display().to_string()))
@@ -446,7 +451,16 @@ impl BackupSettings {
         check_same_type(&recipients).map_err(|reason| format!("`recipients`: {reason}"))?;
         let every = self.every.as_deref().map(parse_interval).transpose()?;
         let retention = parse_duration("retention", self.retention.as_deref())?.map(Millis::to_std);
-        let bucket = S3Location::resolve(self.url.as_deref(), self.endpoint, self.region, self.ca_file)?;
+        let options = BucketOptions {
+            endpoint: self.endpoint,
+            ca_file: self.ca_file,
+            region: self.region,
+            encryption: self.encryption,
+            kms_key_id: self.kms_key_id,
+            virtual_hosted: self.virtual_hosted,
+            account: self.account,
+        };
+        let bucket = BucketLocation::resolve(self.url.as_deref(), options)?;
         if bucket.is_some() && self.dir.is_some() {
             return Err("`dir` and `url` are both set: remove one".to_owned());
         }
@@ -524,12 +538,8 @@ impl Config {
     /// Returns the sites that the node depends on.
     #[must_use]
     pub fn placement(&self) -> state::Placement {
-        let is_amazon = self
-            .backup
-            .bucket
-            .as_ref()
-            .is_some_and(|bucket| bucket.endpoint.is_none() && std::env::var_os("AWS_ENDPOINT_URL").is_none());
-        let assumed_site = if is_amazon { AMAZON_S3_SITE } else { &self.site };
+        let cloud_site = self.backup.bucket.as_ref().and_then(BucketLocation::cloud_site);
+        let assumed_site = cloud_site.unwrap_or(self.site.as_str());
         let destination_site = self.backup.site.clone().unwrap_or_else(|| assumed_site.to_owned());
         state::Placement {
             site: self.site.clone(),
@@ -785,6 +795,10 @@ mod tests {
             ("backup = { url = 's3://b', dir = '/b' }", "both set"),
             ("backup = { dir = '/b', region = 'eu-west-1' }", "only to an s3:// URL"),
             (&format!("backup = {{ dir = '/d/backups', {schedule} }}"), "inside the data directory"),
+            ("backup = { url = 'gs://b', encryption = 'AES256' }", "only to an s3:// URL"),
+            ("backup = { url = 's3://b', account = 'example' }", "only to an az:// URL"),
+            ("backup = { url = 's3://b', encryption = 'kms' }", "one of AES256, aws:kms"),
+            ("backup = { url = 's3://b', encryption = 'AES256', kms_key_id = 'k' }", "does not apply to AES256"),
             ("site = 'Amazon S3'", "letters, digits"),
             ("backup.url = '/j'", "must be s3://bucket/prefix"),
         ] {

@@ -39,8 +39,9 @@ def run(*command, env=None, input="", timeout=TIMEOUT, **options):
 
 
 def environment(extra):
-    """Our environment plus `extra`, without the caller's settings for AWS, Chancery and PostgreSQL."""
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "CHANCERY_", "PG"))}
+    """Our environment plus `extra`, without the caller's settings for the clouds, Chancery and PostgreSQL."""
+    prefixes = ("AWS_", "AZURE_", "GOOGLE_", "CHANCERY_", "PG")
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(prefixes)}
     return inherited | {name: str(value) for name, value in (extra or {}).items()}
 
 

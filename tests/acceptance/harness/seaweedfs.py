@@ -46,6 +46,10 @@ class SeaweedFS:
         """Creates or replaces an object."""
         self._request(f"/{key}", "--upload-file", path)
 
+    def delete(self, key):
+        """Deletes an object, if it exists."""
+        self._request(f"/{key}", "-X", "DELETE")
+
     def _request(self, path, *options):
         signature = ["--aws-sigv4", f"aws:amz:{REGION}:s3", "--user", f"{ACCESS_KEY}:{SECRET_KEY}"]
         signature += ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]

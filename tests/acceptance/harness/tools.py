@@ -25,6 +25,8 @@ SCHEMATHESIS_VERSION = "4.32.5"
 OPENAPI_GENERATOR_VERSION = "7.27.0"
 BUF_VERSION = "1.66.0"
 SEAWEEDFS_VERSION = "4.18"
+AZURITE_VERSION = "3.37.0"
+FAKE_GCS_SERVER_VERSION = "v1.56.1"
 ETCD_VERSION = "3.4.16"
 MOTO_VERSION = "5.2.7"
 OCSF_JSON_SCHEMA_VERSION = "1.2.0"
@@ -347,6 +349,19 @@ def etcd():
 @functools.cache
 def seaweedfs():
     return conda(f"seaweedfs-{SEAWEEDFS_VERSION}", f"seaweedfs={SEAWEEDFS_VERSION}") / "bin/weed"
+
+
+@functools.cache
+def azurite():
+    """The command that starts Azurite's Blob service."""
+    return [require("node"), _npm("azurite", AZURITE_VERSION) / "node_modules/azurite/dist/src/blob/main.js"]
+
+
+@functools.cache
+def fake_gcs_server():
+    name = f"fake-gcs-server-{FAKE_GCS_SERVER_VERSION}"
+    package = f"github.com/fsouza/fake-gcs-server@{FAKE_GCS_SERVER_VERSION}"
+    return install_once(name, lambda to: _go("install", package, GOBIN=to)) / "fake-gcs-server"
 
 
 @functools.cache

@@ -376,14 +376,20 @@ class Production(unittest.TestCase):
         host.run("cat >>/etc/ssl/certs/ca-certificates.crt", input=(self.directory / "s3.pem").read_text())
         host.run("openssl rand -hex 16 | install -m 600 /dev/stdin /run/passphrase")
 
+    def storage_certificate(self):
+        """Creates the storage host's certificate, which `prepare` makes a machine trust. Returns it and its key."""
+        name, certificate, key = self.hosts["s3"].name, self.directory / "s3.pem", self.directory / "s3.key"
+        extensions = ["-addext", f"subjectAltName=DNS:{name}", "-addext", "basicConstraints=critical,CA:FALSE"]
+        run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
+            "-subj", f"/CN={name}", *extensions, "-keyout", key, "-out", certificate)
+        return certificate, key
+
     @contextlib.contextmanager
     def bucket(self):
         """Runs SeaweedFS at the endpoint, and with the credentials and the bucket, that the guide names."""
         host, data = self.hosts["s3"], self.directory / "seaweedfs"
-        key, certificate, config = (self.directory / name for name in ("s3.key", "s3.pem", "s3.json"))
-        extensions = ["-addext", f"subjectAltName=DNS:{host.name}", "-addext", "basicConstraints=critical,CA:FALSE"]
-        run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
-            "-subj", f"/CN={host.name}", *extensions, "-keyout", key, "-out", certificate)
+        certificate, key = self.storage_certificate()
+        config = self.directory / "s3.json"
         keys = [{"accessKey": "example-id", "secretKey": "example-secret"}]
         config.write_text(json.dumps({"identities": [{"name": "chancery", "credentials": keys, "actions": ["Admin"]}]}))
         data.mkdir()

@@ -392,9 +392,9 @@ class ChartOptions(Installation):
 class ChartTemplates(unittest.TestCase):
     """Renders the chart without a cluster."""
 
-    def render(self, **values):
+    def render(self, url="s3://backups", **values):
         values |= {"image": {"repository": "chancery"}, "seal": {"existingSecret": "unseal"}}
-        values |= {"backup": {"url": "s3://backups", "recipients": ["age1a"]}}
+        values |= {"backup": {"url": url, "recipients": ["age1a"]}}
         options = ["--namespace=keys", "--kube-version", kubernetes_tools.KUBERNETES_VERSION, "--values=-"]
         chart = tools.REPOSITORY / "deploy/helm/chancery"
         return run(kubernetes_tools.helm(), "template", "kms", chart, *options, input=json.dumps(values))
@@ -416,10 +416,18 @@ class ChartTemplates(unittest.TestCase):
             ({"nodes": {"config": "[web]\nlisten = '127.0.0.1:7446'"}}, "use 0.0.0.0:7446"),
             ({"nodes": {"env": [{"name": "CHANCERY_API_LISTEN", "value": "0.0.0.0:443"}]}}, "use 0.0.0.0:7443"),
             ({"nodes": {"config": "[log]\nlevel = 'debug'"}}, "must not repeat"),
+            ({"url": "az://backups"}, "set azure.account"),
             ({"nodes": {"config": "[web"}}, "must be valid TOML"),
             ({"serviceMonitor": {"enabled": True}}, "set networkPolicy.metricsFrom"),
         ]:
             self.assertRaisesRegex(CommandFailed, message, self.render, **values)
+
+    def test_other_clouds_get_their_settings(self):
+        self.assertNotIn("region =", self.render("gs://backups", s3={"region": "eu-west-1"}))
+        labels = {"azure.workload.identity/use": "true"}
+        text = self.render("az://backups", azure={"account": "example"}, nodes={"podLabels": labels})
+        self.assertIn('AZURE_STORAGE_ACCOUNT, value: "example"', text)
+        self.assertEqual(text.count("azure.workload.identity/use"), 1)
 
     def test_agents_without_csi_driver_are_not_privileged(self):
         text = self.render(agents={"csiDriver": False})

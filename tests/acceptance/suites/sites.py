@@ -15,7 +15,12 @@ from harness.traffic import ENCRYPTIONS, NEW_MATERIAL, REVOCATIONS, Traffic
 from suites.copies import Copies  # noqa: F401 (unittest runs imported classes)
 from suites.sites_histories import CarelessOperator, Mistakes  # noqa: F401 (unittest runs imported classes)
 from suites.sites_retention import Contents, Retention  # noqa: F401 (unittest runs imported classes)
-from suites.sites_writes import LaggingFollower, MissingDestination, NarrowLink, SlowDestination  # noqa: F401 (unittest runs imported classes)
+from suites.sites_stores import LimitedStores  # noqa: F401 (unittest runs imported classes)
+from suites.sites_writes import (  # noqa: F401 (unittest runs imported classes)
+    LaggingFollower,
+    MissingDestination,
+    SlowDestination,
+)
 
 SEED = int(os.environ.get("SITES_SEED") or random.randrange(1 << 32))
 # The most rounds of each layout. Each has its different kinds of round first.

@@ -13,6 +13,9 @@ nodes' Services, the agents' service account and the ConfigMap that it creates f
 {{- if eq (empty .Values.backup.url) (empty .Values.backup.existingClaim) }}
 {{- fail "set exactly one of backup.url and backup.existingClaim" }}
 {{- end }}
+{{- if and (hasPrefix "az://" .Values.backup.url) (not .Values.azure.account) }}
+{{- fail "set azure.account to the storage account of backup.url" }}
+{{- end }}
 {{- with .Values.backup.existingClaim }}
 {{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace . }}
 {{- if and $claim (not (has "ReadWriteMany" $claim.spec.accessModes)) }}
@@ -160,7 +163,8 @@ type = "awskms"
 
 [backup]
 {{- include "chancery.settings" (pick .Values.backup "recipients" "url" "site" "every" "retention") }}
-{{- include "chancery.settings" (ternary (dict "dir" "/backups") $s3 (empty .Values.backup.url)) }}
+{{- include "chancery.settings" (ternary (dict "dir" "/backups") dict (empty .Values.backup.url)) }}
+{{- if hasPrefix "s3://" .Values.backup.url }}{{ include "chancery.settings" $s3 }}{{ end }}
 
 [console]
 enabled = {{ .Values.console.enabled }}

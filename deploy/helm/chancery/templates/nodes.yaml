@@ -17,7 +17,7 @@ spec:
   selector: { matchLabels: {{ $labels }} }
   template:
     metadata:
-      labels: {{ $labels }}
+      labels: {{ merge (fromJson $labels) .Values.nodes.podLabels | toJson }}
       annotations: {{ merge (dict "checksum/config" (sha256sum $config)) .Values.nodes.podAnnotations | toJson }}
     spec:
       {{- include "chancery.pod" (list . .Values.nodes) | nindent 6 }}
@@ -74,7 +74,9 @@ spec:
             {{- end }}
             {{- end }}
             {{- range $variable, $value := dict "AWS_ENDPOINT_URL" .Values.s3.endpoint "AWS_REGION" .Values.s3.region
-              "AWS_CA_BUNDLE" .Values.s3.caFile }}
+              "AWS_CA_BUNDLE" .Values.s3.caFile "AWS_SERVER_SIDE_ENCRYPTION" .Values.s3.encryption
+              "AWS_SSE_KMS_KEY_ID" .Values.s3.kmsKeyId "AWS_VIRTUAL_HOSTED_STYLE_REQUEST" .Values.s3.virtualHosted
+              "AZURE_STORAGE_ACCOUNT" .Values.azure.account }}
             {{- if $value }}
             - { name: {{ $variable }}, value: {{ quote $value }} }
             {{- end }}

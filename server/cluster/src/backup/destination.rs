@@ -1,14 +1,14 @@
-//! Where scheduled backups are kept: in a directory, which `store` manages, or in S3. All operations block.
+//! Where scheduled backups are kept: in a directory, which `store` manages, or in a bucket. All operations block.
 //!
-//! A backup for S3 is first written to a file in the data directory and checked there. It is then uploaded, downloaded
-//! again and compared, and only then are older backups deleted.
+//! A backup for a bucket is first written to a file in the data directory and checked there. It is then uploaded,
+//! downloaded again and compared, and only then are older backups deleted.
 
 use std::cmp::Reverse;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use config::{BackupConfig, S3Location};
+use config::{BackupConfig, BucketLocation};
 use kernel::common::bucket::{Bucket, ObjectStart};
 use tempfile::TempPath;
 use types::ClusterId;
@@ -23,13 +23,13 @@ const SUFFIX: &str = ".chybackup";
 /// The file in the data directory that holds a backup until it is uploaded.
 const UPLOAD_FILE: &str = "upload.chybackup-partial";
 
-/// A directory or an S3 prefix with backups.
+/// A directory or a prefix of a bucket with backups.
 pub(crate) enum Destination {
     Directory(PathBuf),
     Bucket { bucket: Bucket, url: PathBuf },
 }
 
-/// Lists the backups in a directory or under an `s3://bucket/prefix` URL, latest in the log first. Blocks. Reads
+/// Lists the backups in a directory or under a bucket's URL, latest in the log first. Blocks. Reads
 /// only the manifests; use [`super::inspect`] to check integrity.
 ///
 /// # Errors
@@ -42,13 +42,15 @@ pub fn list(source: &Path) -> Result<Vec<StoredBackup>, BackupError> {
     destination.latest_first()
 }
 
-/// Downloads the backup at an `s3://` URL to a temporary file, which is deleted when the result is dropped. Returns
+/// Downloads the backup at a URL to a temporary file, which is deleted when the result is dropped. Returns
 /// `None` if `source` is a local path. Blocks.
 ///
 /// # Errors
 /// Fails if the URL is invalid or the download fails.
 pub fn download(source: &Path) -> Result<Option<TempPath>, BackupError> {
-    let Some(mut location) = S3Location::from_argument(source).map_err(BackupError::Settings)? else { return Ok(None) };
+    let Some(mut location) = BucketLocation::from_argument(source).map_err(BackupError::Settings)? else {
+        return Ok(None);
+    };
     let key = std::mem::take(&mut location.prefix);
     if key.is_empty() {
         return Err(BackupError::Settings(format!("`{location}` names no backup: see `chancery backup list`")));
@@ -70,9 +72,9 @@ impl Destination {
         Self::open(config)?.ok_or_else(|| BackupError::Settings("no backup destination is configured".to_owned()))
     }
 
-    /// Opens a directory or an `s3://` URL from the command line.
+    /// Opens a directory or a URL from the command line.
     pub(crate) fn at(argument: &Path) -> Result<Self, BackupError> {
-        match S3Location::from_argument(argument).map_err(BackupError::Settings)? {
+        match BucketLocation::from_argument(argument).map_err(BackupError::Settings)? {
             Some(location) => Self::in_bucket(&location),
             None => Ok(Self::Directory(argument.to_owned())),
         }
@@ -181,7 +183,7 @@ impl Destination {
         Ok(manifests.any(|manifest| manifest.cluster() == Some(cluster)))
     }
 
-    fn in_bucket(location: &S3Location) -> Result<Self, BackupError> {
+    fn in_bucket(location: &BucketLocation) -> Result<Self, BackupError> {
         let url = PathBuf::from(location.to_string());
         let bucket = Bucket::open(location).map_err(BackupError::io(&url))?;
         Ok(Self::Bucket { bucket, url })

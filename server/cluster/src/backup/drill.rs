@@ -18,7 +18,7 @@ use super::{BackupError, ReplayReport, VerifiedBackup, generation};
 /// Options for [`drill`].
 #[derive(Debug)]
 pub struct DrillOptions {
-    /// A backup file, a directory or an `s3://` URL. The default is the destination in `config`.
+    /// A backup file, a directory or a bucket's URL. The default is the destination in `config`.
     pub source: Option<PathBuf>,
     /// A node's backup settings.
     pub config: Option<BackupConfig>,

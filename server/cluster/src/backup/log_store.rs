@@ -1,4 +1,4 @@
-//! The objects of one cluster's backup log, in a directory or in S3. All operations block.
+//! The objects of one cluster's backup log, in a directory or in a bucket. All operations block.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -13,6 +13,7 @@ use super::BackupError;
 use super::destination::Destination;
 use super::read::open_nonblocking;
 use super::segment::{Header, SEGMENT_BYTES_MAX, peek_header};
+use super::self_test::SelfTest;
 
 /// The end of every segment's name.
 const SUFFIX: &str = ".chylog";
@@ -27,11 +28,12 @@ const HEADER_READ_BYTES: u64 = 8 << 10;
 /// How much of the head is read back before each segment. Every change that waits for the segment waits for this too.
 const HEAD_READ_BYTES: u64 = 64 << 10;
 
-/// The directory or S3 prefix with a cluster's segments.
+/// The directory or the prefix of a bucket with a cluster's segments.
 pub(crate) struct LogStore {
     /// The directory, or the URL of the prefix.
     path: PathBuf,
     bucket: Option<Bucket>,
+    pub(crate) self_test: SelfTest,
 }
 
 impl LogStore {
@@ -39,8 +41,11 @@ impl LogStore {
     pub(crate) fn open(destination: &Destination, cluster: ClusterId) -> Self {
         let relative = format!("log/{}", cluster.to_hex());
         let path = destination.path().join(&relative);
-        let Destination::Bucket { bucket, .. } = destination else { return Self { path, bucket: None } };
-        Self { path, bucket: Some(bucket.below(&relative)) }
+        let bucket = match destination {
+            Destination::Bucket { bucket, .. } => Some(bucket.below(&relative)),
+            Destination::Directory(_) => None,
+        };
+        Self { self_test: SelfTest::new(&path, bucket.as_ref()), path, bucket }
     }
 
     /// Returns the path or URL of a segment.
@@ -127,8 +132,10 @@ impl LogStore {
         Ok(self.read(&following)?.into_iter().chain([newest]).collect())
     }
 
-    /// Stores a segment durably. Returns false, and changes nothing, if its name is taken.
+    /// Stores a segment durably. Returns false, and changes nothing, if its name is taken. Fails unless the
+    /// destination has shown in the self-test that it would refuse such a name.
     pub(crate) fn create(&self, sequence: u64, bytes: Vec<u8>) -> Result<bool, BackupError> {
+        self.self_test.require()?;
         let path = self.locate(sequence);
         let created = match &self.bucket {
             Some(bucket) => bucket.create(&object_name(sequence), bytes),
@@ -164,7 +171,7 @@ fn object_name(sequence: u64) -> String {
 }
 
 /// Lists a directory. One that has not been created yet is empty.
-fn file_names(dir: &Path) -> io::Result<Vec<String>> {
+pub(super) fn file_names(dir: &Path) -> io::Result<Vec<String>> {
     match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
@@ -182,7 +189,7 @@ fn remove_abandoned_files(dir: &Path) -> io::Result<()> {
 }
 
 /// Reads a segment. Anything other than a regular file, such as a symbolic link, reads as empty, which is invalid.
-fn read_file(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+pub(super) fn read_file(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if fs::symlink_metadata(path)?.is_file() {
         open_nonblocking(path)?.take(limit).read_to_end(&mut bytes)?;
@@ -191,7 +198,7 @@ fn read_file(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Creates a file that appears only when it is complete, and never replaces another.
-fn create_file(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(super) fn create_file(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     if !dir.is_dir() {
         fs::create_dir_all(dir).map_err(io::Error::other)?;
         // These are `log` and the destination.

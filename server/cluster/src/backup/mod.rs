@@ -2,11 +2,11 @@
 //! (docs/spec/backup.md).
 //!
 //! `write` and `read` implement the file format, `verify` checks the contents, and `store` manages the backup
-//! directory; `destination` chooses between that and S3.
+//! directory; `destination` chooses between that and a bucket.
 //!
 //! The backup log (docs/spec/continuous-backup.md) has the entries since a backup. `segment` is its format, `log_store`
 //! holds its objects, and `log_end` compares the newest with a node's state. `log_ownership` decides what the node
-//! then does, and `last_run` tells whether it may be a clone.
+//! then does, and `last_run` tells whether it may be a clone. `self_test` tests the destination.
 //!
 //! `inventory` sorts the backups in a destination, `verifier` checks the newest and its log, and `retention` chooses
 //! what to delete.
@@ -37,6 +37,7 @@ pub(crate) mod replay;
 pub(crate) mod retention;
 mod section;
 pub(crate) mod segment;
+pub(crate) mod self_test;
 pub(crate) mod source;
 pub(crate) mod store;
 #[doc(hidden)]

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::path::Path;
 use std::sync::Arc;
 
-use config::BackupConfig;
+use config::{BackupConfig, BucketLocation};
 use kernel::keystore::root_key::Root;
 use tempfile::TempPath;
 
@@ -14,7 +14,7 @@ use super::replay::{RejectedObject, Replay, ReplayOptions, ReplayReport};
 use super::verify::{DecryptedBackup, decrypt_and_verify};
 use super::{BackupError, Manifest, StoredBackup, VerifiedBackup};
 
-/// A directory or S3 prefix with backups, and the one to use if the operator named it.
+/// A directory or a prefix of a bucket with backups, and the one to use if the operator named it.
 pub(crate) struct Source {
     destination: Destination,
     name: Option<String>,
@@ -30,14 +30,15 @@ pub(crate) struct LoadedBackup {
 }
 
 impl Source {
-    /// Opens a backup file, a directory or an `s3://` URL. The default is the destination in `config`.
+    /// Opens a backup file, a directory or a bucket's URL. The default is the destination in `config`.
     pub(crate) fn open(argument: Option<&Path>, config: Option<&BackupConfig>) -> Result<Self, BackupError> {
         let Some(path) = argument else {
-            let text = "no backup destination is configured: pass `--backup` with a file, a directory or an s3:// URL";
+            let text =
+                "no backup destination is configured: pass `--backup` with a file, a directory or a bucket's URL";
             let destination = config.map(Destination::open).transpose()?.flatten();
             return Ok(Self { destination: destination.ok_or(BackupError::Settings(text.to_owned()))?, name: None });
         };
-        let is_file = if path.starts_with("s3://") { Destination::is_backup_name(path) } else { !path.is_dir() };
+        let is_file = if BucketLocation::is_url(path) { Destination::is_backup_name(path) } else { !path.is_dir() };
         match path.parent().zip(path.file_name()).filter(|_| is_file) {
             Some((parent, name)) => {
                 Ok(Self { destination: Destination::at(parent)?, name: Some(name.to_string_lossy().into_owned()) })

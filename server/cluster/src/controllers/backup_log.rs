@@ -24,6 +24,7 @@ use crate::backup::log_end::{Contradiction, LogEnd};
 use crate::backup::log_ownership::{Decision, LogOwnership};
 use crate::backup::log_store::LogStore;
 use crate::backup::segment::{self, EntryRange, Header};
+use crate::backup::self_test::SelfTestWarning;
 use crate::backup::verify::cluster_signer;
 use crate::backup::{BackupError, copy};
 use crate::metrics::BackupMetrics;
@@ -202,6 +203,7 @@ impl BackupLog {
                 if !was_established {
                     self.establish();
                 }
+                self.run_self_test().await?;
                 Ok(end)
             }
             Decision::Watch => {
@@ -256,6 +258,14 @@ impl BackupLog {
         let cluster = self.unsealed.cluster;
         self.with_store(move |_| copy::check_destination(&config, cluster, original)).await?;
         self.has_own_destination = true;
+        Ok(())
+    }
+
+    /// Tests the destination until it has passed. This writes, so call it only if the node may continue the log there.
+    async fn run_self_test(&self) -> Result<(), StepError> {
+        let node = self.unsealed.node;
+        let warning = self.with_store(move |log| log.self_test.check(node)).await?;
+        *self.unsealed.local::<SelfTestWarning>().0.lock() = warning;
         Ok(())
     }
 

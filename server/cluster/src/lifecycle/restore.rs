@@ -44,7 +44,7 @@ use crate::{seal, trust_document};
 pub struct RestoreOptions {
     /// Configuration of the first node: its data directory, addresses and seal.
     pub config: Config,
-    /// A backup file, or a directory or `s3://` URL whose newest backup is used. The default is the configured
+    /// A backup file, or a directory or bucket URL whose newest backup is used. The default is the configured
     /// destination. The log is read from beside the backup, and then from the configured destination.
     pub source: Option<PathBuf>,
     /// The private keys to decrypt the backup with.

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use config::AwsKmsConfig;
 use http_body_util::{BodyExt as _, Limited};
-use kernel::common::aws;
+use kernel::common::cloud;
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, AwsAuthorizer};
 use object_store::client::{HttpConnector as _, HttpRequest, HttpRequestBody};
@@ -97,7 +97,7 @@ fn call(config: &AwsKmsConfig, target: &'static str, request: &Request<'_>) -> R
         .header("x-amz-target", target)
         .body(HttpRequestBody::from(body))
         .map_err(|error| unreachable_error(&error))?;
-    let sent = aws::block_on(Box::pin(send(config.clone(), request)));
+    let sent = cloud::block_on(Box::pin(send(config.clone(), request)));
     let (status, body) = sent.map_err(|error| unreachable_error(&error))??;
     parse_response(status, &body)
 }
@@ -121,7 +121,7 @@ async fn send(config: AwsKmsConfig, mut request: HttpRequest) -> Result<(u16, Ze
     let signed = AwsAuthorizer::new(&credential, "kms", &config.region).try_authorize(&mut request, None);
     signed.map_err(|error| credentials_error(&error))?;
 
-    let connector = aws::Connector::new(Some(config.endpoint.as_str()), config.ca_file.as_deref(), STEP_TIMEOUT);
+    let connector = cloud::Connector::new(Some(config.endpoint.as_str()), config.ca_file.as_deref(), STEP_TIMEOUT);
     let connector = connector.map_err(|reason| unreachable_error(&std::io::Error::other(reason)))?;
     let client = connector.connect(&connector.options).map_err(|error| unreachable_error(&error))?;
     let response = client.execute(request).await.map_err(|error| unreachable_error(&error))?;
@@ -142,13 +142,13 @@ fn parse_response(status: u16, body: &[u8]) -> Result<Response, AwsKmsError> {
 }
 
 fn credentials_error(error: &dyn std::error::Error) -> AwsKmsError {
-    let cause = aws::describe(error);
+    let cause = cloud::describe(error);
     tracing::warn!(cause, "cannot obtain AWS credentials");
     AwsKmsError::Credentials
 }
 
 fn unreachable_error(error: &dyn std::error::Error) -> AwsKmsError {
-    let cause = aws::describe(error);
+    let cause = cloud::describe(error);
     tracing::warn!(cause, "cannot reach AWS KMS");
     AwsKmsError::Unreachable
 }

@@ -1,17 +1,17 @@
-//! Blocking access to the objects under an S3 prefix, for backups and the backup log.
+//! Blocking access to the objects under a prefix of a bucket, for backups and the backup log.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use config::S3Location;
+use config::BucketLocation;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{GetOptions, GetRange, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode};
 
-use super::aws;
+use super::cloud;
 
 /// Bytes per request of an upload or download. S3 needs at least 5 MiB, and allows 10,000 parts.
 const PART_BYTES: u64 = 8 << 20;
@@ -34,8 +34,8 @@ pub struct ObjectStart {
 
 impl Bucket {
     /// Creates a client. This sends no request.
-    pub fn open(location: &S3Location) -> io::Result<Self> {
-        aws::open_s3(location).map(|store| Self { store }).map_err(io::Error::other)
+    pub fn open(location: &BucketLocation) -> io::Result<Self> {
+        cloud::open(location).map(|store| Self { store }).map_err(io::Error::other)
     }
 
     /// Returns the objects under a longer prefix.
@@ -66,7 +66,7 @@ impl Bucket {
     pub fn read_each(&self, names: &[String], limit: u64) -> io::Result<Vec<io::Result<ObjectStart>>> {
         let reads: Vec<_> = names.iter().map(|name| self.read_range(name, 0, limit)).collect();
         let results = futures::stream::iter(reads).buffered(CONCURRENT_READS).collect::<Vec<_>>();
-        let results = aws::block_on(results)?;
+        let results = cloud::block_on(results)?;
         Ok(results.into_iter().map(|result| result.map_err(|error| to_io_error(&error))).collect())
     }
 
@@ -83,7 +83,7 @@ impl Bucket {
         }
     }
 
-    /// Creates an object with `If-None-Match`. Fails with [`io::ErrorKind::AlreadyExists`] instead of replacing one.
+    /// Creates an object conditionally. Fails with [`io::ErrorKind::AlreadyExists`] instead of replacing one.
     pub fn create(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         let store = Arc::clone(&self.store);
         let path = Path::from(name);
@@ -147,16 +147,17 @@ fn read_part(file: &mut std::fs::File) -> io::Result<Vec<u8>> {
 }
 
 fn run<T: Send + 'static>(request: BoxFuture<'static, object_store::Result<T>>) -> io::Result<T> {
-    aws::block_on(request)?.map_err(|error| to_io_error(&error))
+    cloud::block_on(request)?.map_err(|error| to_io_error(&error))
 }
 
 fn to_io_error(error: &object_store::Error) -> io::Error {
     let kind = match error {
         object_store::Error::AlreadyExists { .. } => io::ErrorKind::AlreadyExists,
         object_store::Error::NotFound { .. } => io::ErrorKind::NotFound,
+        object_store::Error::PermissionDenied { .. } => io::ErrorKind::PermissionDenied,
         _ => io::ErrorKind::Other,
     };
-    io::Error::new(kind, aws::describe(error))
+    io::Error::new(kind, cloud::describe(error))
 }
 
 #[cfg(test)]

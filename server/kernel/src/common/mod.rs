@@ -1,8 +1,8 @@
 //! Building blocks that every layer uses, such as the clock, metrics and the data directory.
 
-pub mod aws;
 pub mod bucket;
 pub mod clock;
+pub mod cloud;
 pub mod damage;
 pub mod data_dir;
 pub mod errors;

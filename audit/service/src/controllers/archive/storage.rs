@@ -1,4 +1,4 @@
-//! Durable writes to the archive's directory or S3 bucket.
+//! Durable writes to the archive's directory or bucket.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,8 +7,8 @@ use std::sync::Arc;
 use audit::archive::{ArchiveObject, OBJECT_BYTES_MAX};
 use bytes::Bytes;
 use config::ArchiveLocation;
-use kernel::common::aws;
-use kernel::common::aws::describe;
+use kernel::common::cloud;
+use kernel::common::cloud::describe;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, PutMode};
@@ -99,7 +99,7 @@ impl Storage {
                 let store = LocalFileSystem::new_with_prefix(&root).map_err(|error| describe(&error))?;
                 Ok(Self { store: Arc::new(store.with_fsync(true)), root: Some(root) })
             }
-            ArchiveLocation::S3(location) => Ok(Self { store: aws::open_s3(&location)?, root: None }),
+            ArchiveLocation::Bucket(location) => Ok(Self { store: cloud::open(&location)?, root: None }),
         }
     }
 }

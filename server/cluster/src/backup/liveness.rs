@@ -29,23 +29,13 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Watches `log`, whose newest object is `newest`, and fails as soon as it grows.
 pub(crate) fn check_log_is_idle(log: &LogStore, newest: u64) -> Result<(), BackupError> {
     tracing::info!("watching the backup log for {WATCH_DURATION:?}, to check that no cluster writes to it");
-    let start = Instant::now();
-    while start.elapsed() < WATCH_DURATION {
-        std::thread::sleep(POLL_INTERVAL);
-        if let Some(&sequence) = log.list(newest.saturating_add(1))?.last() {
-            return Err(BackupError::StillRunning(format!("it has just written `{}`", log.locate(sequence).display())));
-        }
-    }
-    Ok(())
+    let Some(sequence) = wait_for_object(log, newest, Instant::now() + WATCH_DURATION)? else { return Ok(()) };
+    Err(BackupError::StillRunning(format!("it has just written `{}`", log.locate(sequence).display())))
 }
 
-/// Fails if one of the nodes in `state` is running. It may be serving although it cannot reach the destination.
-pub(crate) fn check_no_node_responds(state: &State) -> Result<(), BackupError> {
-    check_none_responds(state, state.nodes().map(|(_, node)| &node.info.api_address))
-}
-
-/// Fails if the cluster of `state` responds at one of the API addresses.
-pub(crate) fn check_none_responds<'a>(
+/// Fails if the cluster of `state` responds at one of the API addresses. It may be serving although it cannot reach the
+/// destination.
+pub(crate) fn check_no_node_responds<'a>(
     state: &State,
     addresses: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), BackupError> {
@@ -81,10 +71,8 @@ pub fn wait_for_segment(
     let log = LogStore::open(source.destination(), cluster);
     let first = backup.manifest.log_sequence;
     let mut last = log.list(first)?.pop().unwrap_or(first);
-    let started = Instant::now();
-    while started.elapsed() < timeout {
-        std::thread::sleep(POLL_INTERVAL);
-        let Some(newest) = log.list(last.saturating_add(1))?.pop() else { continue };
+    let deadline = Instant::now() + timeout;
+    while let Some(newest) = wait_for_object(&log, last, deadline)? {
         let is_from_cluster = |(sequence, bytes): &(u64, Vec<u8>)| {
             Segment::parse(bytes, cluster, *sequence)
                 .is_ok_and(|segment| segment.signer == backup.cluster_key_hash && segment.header.entries.is_some())
@@ -95,4 +83,15 @@ pub fn wait_for_segment(
         last = newest;
     }
     Ok(false)
+}
+
+/// Waits until `log` has an object after `last`, and returns the newest. Returns `None` if it has none by `deadline`.
+fn wait_for_object(log: &LogStore, last: u64, deadline: Instant) -> Result<Option<u64>, BackupError> {
+    while Instant::now() < deadline {
+        std::thread::sleep(POLL_INTERVAL);
+        if let Some(newest) = log.list(last.saturating_add(1))?.pop() {
+            return Ok(Some(newest));
+        }
+    }
+    Ok(None)
 }

@@ -148,7 +148,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     }
     // This node is stopped, so a response at its address comes from the original of which it is a clone.
     if !options.force && !options.dry_run {
-        liveness::check_none_responds(&state, [&node.info.api_address])?;
+        liveness::check_no_node_responds(&state, [&node.info.api_address])?;
     }
     if !options.trusts_clock {
         clock_check::check_clock(clock::wall(), state.time())?;

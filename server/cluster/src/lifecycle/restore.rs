@@ -280,7 +280,8 @@ fn take_over(
     // Even without a log, the old nodes can halt for a later generation at one of their addresses.
     let replaces_node = replay.state.nodes().any(|(_, node)| node.info.api_address == api_address);
     if !force && (has_log || replaces_node) {
-        liveness::check_no_node_responds(&replay.state)?;
+        let addresses = replay.state.nodes().map(|(_, node)| &node.info.api_address);
+        liveness::check_no_node_responds(&replay.state, addresses)?;
     }
     let Some(log) = log else { return replay.next_generation(latest_generation) };
     replay.take_over(log, TakeoverOptions { force, accepts_loss, latest_generation })

@@ -52,7 +52,8 @@ pub struct DrillReport {
 pub fn drill(options: &DrillOptions) -> Result<DrillReport, BackupError> {
     let DrillOptions { source, config, identities, pinned } = options;
     let source = Source::open(source.as_deref(), config.as_ref())?;
-    let (backup, replay) = source.load(ReplayOptions { identities, pinned, until: None }, &mut |_| {})?;
+    let (backup, replay) =
+        source.load(ReplayOptions { identities, pinned, ..ReplayOptions::default() }, &mut |_| {})?;
     let state = generation::dry_run(&replay.state)?;
     let keyring = replay.keyring()?;
     state.check().map_err(BackupError::Damaged)?;

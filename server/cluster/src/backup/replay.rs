@@ -78,8 +78,8 @@ pub struct MissingChange {
     pub resource: String,
 }
 
-/// The keys and the limit of a replay.
-#[derive(Clone, Copy)]
+/// The keys and the limits of a replay.
+#[derive(Clone, Copy, Default)]
 pub(crate) struct ReplayOptions<'a> {
     /// The backup keys.
     pub(crate) identities: &'a [Identity],
@@ -87,6 +87,8 @@ pub(crate) struct ReplayOptions<'a> {
     pub(crate) pinned: &'a [SpkiHash],
     /// Entries that were proposed later are not applied.
     pub(crate) until: Option<Time>,
+    /// Whether the log ends at the marker of a later generation. Only a copy may leave out what follows.
+    pub(crate) ends_at_marker: bool,
 }
 
 /// What the operator allows a restore or a recovery to do to the backup log.
@@ -131,8 +133,6 @@ pub(crate) struct Replay<'a> {
     /// The first object after the cluster's last that follows a gap. The cluster would not write after it.
     stray: Option<u64>,
     listed_changes: BTreeSet<(&'static str, String)>,
-    /// Whether the log ends at the marker of a later generation. Only a copy may leave out what follows.
-    pub(super) ends_at_marker: bool,
 }
 
 impl<'a> Replay<'a> {
@@ -159,7 +159,6 @@ impl<'a> Replay<'a> {
             latest_generation: state.generation(),
             stray: None,
             listed_changes: BTreeSet::new(),
-            ends_at_marker: false,
             state,
         })
     }
@@ -428,7 +427,7 @@ impl<'a> Replay<'a> {
             self.stray = None;
         }
         let is_later_marker = header.entries.is_none() && header.generation > self.state.generation();
-        if self.ends_at_marker && is_current && is_later_marker {
+        if self.options.ends_at_marker && is_current && is_later_marker {
             return Err(ObjectError::EndOfHistory);
         }
         let pending = self.state.protection().cut.and_then(|cut| segment.stored_for(cut.id));

@@ -52,20 +52,15 @@ impl Source {
         &self.destination
     }
 
+    /// Whether the operator named one backup.
+    pub(crate) const fn is_named(&self) -> bool {
+        self.name.is_some()
+    }
+
     /// Loads the named backup, or the newest that is intact, and follows the log after it. `on_progress` gets the
     /// number of bytes that were read of a backup.
     pub(crate) fn load<'a>(
         &self,
-        options: ReplayOptions<'a>,
-        on_progress: &mut dyn FnMut(u64),
-    ) -> Result<(LoadedBackup, Replay<'a>), BackupError> {
-        self.load_for(false, options, on_progress)
-    }
-
-    /// Like [`Self::load`]. If `is_copy`, the log after a named backup ends where the next generation begins.
-    pub(crate) fn load_for<'a>(
-        &self,
-        is_copy: bool,
         options: ReplayOptions<'a>,
         on_progress: &mut dyn FnMut(u64),
     ) -> Result<(LoadedBackup, Replay<'a>), BackupError> {
@@ -97,7 +92,6 @@ impl Source {
             let report =
                 ReplayReport { backup: Some(path.clone()), rejected: rejected.clone(), ..ReplayReport::default() };
             let mut replay = Replay::new(state, roots, report, options)?;
-            replay.ends_at_marker = is_copy && self.name.is_some();
             let log = LogStore::open(&self.destination, replay.cluster());
             replay.follow(&log)?;
             state::SupportedVersions::CURRENT.check_data(replay.state.version())?;

@@ -26,7 +26,7 @@ pub fn append_segments(
     next_proposals: &dyn Fn(&State) -> Vec<Proposal>,
 ) -> Result<(), BackupError> {
     let incomplete = || BackupError::Damaged("the backup log is incomplete".to_owned());
-    let options = ReplayOptions { identities, pinned: &[], until: None };
+    let options = ReplayOptions { identities, ..ReplayOptions::default() };
     let (_, replay) = Source::open(Some(dir), None)?.load(options, &mut |_| {})?;
     let keyring = replay.keyring()?;
     let cluster = replay.cluster();

@@ -768,7 +768,7 @@ fn damaged_last_segment_also_quarantines_a_repeated_restore() {
         assert!(log.create(1, segment.into()).expect("writes"));
         for attempt in 1..=3_u8 {
             let report = ReplayReport { backup: Some(dir.path().to_owned()), ..ReplayReport::default() };
-            let options = ReplayOptions { identities: &[], pinned: &[], until: None };
+            let options = ReplayOptions::default();
             let mut replay =
                 Replay::new(cluster.state.clone(), cluster.keyring.roots(), report, options).expect("starts");
             replay.follow_destination(&log).expect("reads the log");
@@ -787,7 +787,7 @@ fn takeover_stops_if_the_log_gains_an_object_that_it_cannot_apply() {
     let log = LogStore::open(&Destination::at(dir.path()).expect("opens"), CLUSTER);
     let pending = segment::sign(&segment_header(&cluster.signer), &[], &cluster.signer).expect("signs");
     assert!(log.create(7, pending).expect("writes"));
-    let options = ReplayOptions { identities: &[], pinned: &[], until: None };
+    let options = ReplayOptions::default();
     let mut replay =
         Replay::new(cluster.state.clone(), cluster.keyring.roots(), ReplayReport::default(), options).expect("starts");
     replay.follow_destination(&log).expect("reads the log");

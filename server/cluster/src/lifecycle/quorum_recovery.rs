@@ -157,7 +157,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     options.latest_generation = options.latest_generation.max(state.generation());
     let pinned: Vec<SpkiHash> =
         [ca::spki_hash(&state.require_cluster()?.spki)].into_iter().chain(options.cluster_key).collect();
-    let replay_options = ReplayOptions { identities: &options.identities, pinned: &pinned, until: None };
+    let replay_options = ReplayOptions { identities: &options.identities, pinned: &pinned, ..ReplayOptions::default() };
     let mut own = Replay::new(state.clone(), keyring.roots(), ReplayReport::default(), replay_options)?;
     own.leaves = leaves;
     // A node halts because it is known to be behind.

@@ -176,8 +176,9 @@ pub(crate) fn restore_into(
     seal::check_passphrase(kind, passphrase.expose()).map_err(|error| BackupError::Settings(error.to_string()))?;
     let mut progress_result = Ok(());
     let source = Source::open(options.source.as_deref(), Some(&config.backup))?;
-    let replay_options = ReplayOptions { identities, pinned, until: options.until };
-    let loaded = source.load_for(options.is_copy, replay_options, &mut |bytes| {
+    let ends_at_marker = options.is_copy && source.is_named();
+    let replay_options = ReplayOptions { identities, pinned, until: options.until, ends_at_marker };
+    let loaded = source.load(replay_options, &mut |bytes| {
         if progress_result.is_ok() {
             progress_result = on_step(Step::Reading(bytes));
         }

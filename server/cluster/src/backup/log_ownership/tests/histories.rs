@@ -175,7 +175,7 @@ fn marker_does_not_hide_that_a_backup_is_off_the_log() {
         assert!(store.create(sequence, bytes).expect("writes"));
     }
     let report = ReplayReport { backup: Some(dir.path().to_owned()), ..ReplayReport::default() };
-    let options = ReplayOptions { identities: &[], pinned: &[], until: None };
+    let options = ReplayOptions::default();
     let mut replay = Replay::new(loser, Vec::new(), report, options).expect("starts");
     replay.follow(&store).expect("reads the log");
     assert!(replay.is_off_the_log(&store).expect("reads the log"));

@@ -103,25 +103,23 @@ impl Destination {
     }
 
     /// Lists the names of the backups. A directory that has not been created yet has none.
-    pub(crate) fn names_newest_first(&self) -> Result<Vec<String>, BackupError> {
+    fn names(&self) -> Result<Vec<String>, BackupError> {
         match self {
             Self::Directory(dir) if !dir.exists() => Ok(Vec::new()),
-            Self::Directory(dir) => store::names_newest_first(dir).map_err(BackupError::io(dir)),
-            Self::Bucket { bucket, url, .. } => {
-                Ok(bucket.list(SUFFIX, None).map_err(BackupError::io(url))?.into_iter().rev().collect())
-            }
+            Self::Directory(dir) => store::names(dir).map_err(BackupError::io(dir)),
+            Self::Bucket { bucket, url, .. } => bucket.list(SUFFIX, None).map_err(BackupError::io(url)),
         }
     }
 
     /// Lists the backups, latest in the log first. Their names and times do not show that order if a clock was wrong.
     pub(crate) fn latest_first(&self) -> Result<Vec<StoredBackup>, BackupError> {
-        let mut backups = self.describe(&self.names_newest_first()?);
+        let mut backups = self.describe(&self.names()?);
         backups.sort_by_cached_key(|backup| Reverse(backup.sort_key()));
         Ok(backups)
     }
 
     /// Reads the size and manifest of each backup. One that cannot be read has no manifest.
-    pub(crate) fn describe(&self, names: &[String]) -> Vec<StoredBackup> {
+    fn describe(&self, names: &[String]) -> Vec<StoredBackup> {
         let (bucket, url) = match self {
             Self::Directory(dir) => return names.iter().map(|name| store::describe(dir, name.clone())).collect(),
             Self::Bucket { bucket, url, .. } => (bucket, url),
@@ -179,7 +177,7 @@ impl Destination {
 
     /// Returns whether there is any backup of the cluster, also one that an admin put here.
     pub(crate) fn has_backup_of(&self, cluster: ClusterId) -> Result<bool, BackupError> {
-        let mut manifests = self.describe(&self.names_newest_first()?).into_iter().filter_map(|backup| backup.manifest);
+        let mut manifests = self.latest_first()?.into_iter().filter_map(|backup| backup.manifest);
         Ok(manifests.any(|manifest| manifest.cluster() == Some(cluster)))
     }
 

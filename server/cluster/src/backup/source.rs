@@ -119,7 +119,7 @@ impl Source {
         rejected: &mut Vec<RejectedObject>,
     ) -> Result<Vec<String>, BackupError> {
         let mut backups: Vec<(Manifest, String)> = Vec::new();
-        for StoredBackup { name, manifest, .. } in self.destination.describe(&self.destination.names_newest_first()?) {
+        for StoredBackup { name, manifest, .. } in self.destination.latest_first()? {
             match manifest {
                 Some(manifest) if options.until.is_some_and(|until| manifest.created_time_ms > until.0) => {}
                 Some(manifest) => backups.push((manifest, name)),

@@ -35,11 +35,11 @@ impl StoredBackup {
     }
 }
 
-/// Lists the file names of the backups, newest first. Blocks.
+/// Lists the file names of the backups, in no particular order. Blocks.
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
-pub(crate) fn names_newest_first(dir: &Path) -> io::Result<Vec<String>> {
+pub(crate) fn names(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -49,8 +49,6 @@ pub(crate) fn names_newest_first(dir: &Path) -> io::Result<Vec<String>> {
             names.push(name.to_owned());
         }
     }
-    names.sort_unstable();
-    names.reverse();
     Ok(names)
 }
 

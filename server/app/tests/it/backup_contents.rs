@@ -12,8 +12,10 @@ use server::backup::{DrillOptions, drill, wait_for_segment};
 use server::config::BackupSettings;
 
 use crate::support::destination::{Destination, write_files};
-use crate::support::keys::{create_key, disable};
-use crate::support::{Cluster, ClusterOptions, LONG_ELECTION_TIMEOUT, WAIT_TIMEOUT, clear_waiting_period, wait_until};
+use crate::support::keys::{create_key, disable, rotate};
+use crate::support::{
+    Cluster, ClusterOptions, LONG_ELECTION_TIMEOUT, WAIT_TIMEOUT, clear_waiting_period, wait_until, wait_until_every,
+};
 
 fn offsite(destination: &Destination) -> BackupSettings {
     BackupSettings { site: Some("offsite".to_owned()), ..destination.settings() }
@@ -112,7 +114,8 @@ async fn receipt_gives_a_date_only_while_retention_can_keep_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn only_the_live_destination_gets_segments() {
     let destination = Destination::new();
-    let (cluster, _client) = start(&destination, 1).await;
+    let (cluster, client) = start(&destination, 1).await;
+    let name = create_key(&client, "orders").await;
     let copy = write_files(&destination.objects());
     for (source, timeout, is_live) in
         [(destination.dir(), WAIT_TIMEOUT, true), (copy.path().to_owned(), Duration::from_secs(1), false)]
@@ -120,7 +123,14 @@ async fn only_the_live_destination_gets_segments() {
         let identities = destination.identities();
         let options = DrillOptions { source: Some(source), config: None, identities, pinned: Vec::new() };
         let watch = move || wait_for_segment(&options, &drill(&options)?.verified.inspected, timeout);
-        assert_eq!(tokio::task::spawn_blocking(watch).await.expect("should finish").expect("drills"), is_live);
+        let watch = tokio::task::spawn_blocking(watch);
+        // Each rotation adds a segment at once. An idle leader would take 10 s.
+        wait_until_every(Duration::from_millis(500), "the watch to end", async || {
+            rotate(&client, &name).await;
+            watch.is_finished()
+        })
+        .await;
+        assert_eq!(watch.await.expect("should finish").expect("drills"), is_live);
     }
     cluster.stop_all().await;
 }

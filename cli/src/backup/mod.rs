@@ -15,7 +15,7 @@ use cli_common::{Context, Failure};
 
 use self::drill::DrillArgs;
 use self::files::DecryptionArgs;
-use self::restore::{CopyArgs, RestoreArgs};
+use self::restore::{CommonArgs, RestoreArgs};
 use self::signer::SignerArgs;
 
 /// Subcommands of `backup`.
@@ -72,7 +72,9 @@ pub(crate) enum BackupCommand {
     /// Only reads the source, so the original keeps running. The copy has the original's keys, admins and
     /// configuration, but its own cluster ID, cluster key and CAs, so no client or destination takes it for the
     /// original. Protect it like the original, because it can decrypt the original's data.
-    Copy(Box<CopyArgs>),
+    ///
+    /// If --backup names one backup, the log after it is applied only up to the next restore.
+    Copy(Box<CommonArgs>),
     /// Restore the newest state in memory, and check that every key version unwraps
     ///
     /// Only reads the destination, so the cluster can keep running. Exits with 7 if a backup or the log is damaged or
@@ -88,7 +90,7 @@ pub(crate) async fn run(command: BackupCommand, context: &Context) -> Result<(),
         BackupCommand::List { dir: Some(dir) } => files::list_local(&dir, context),
         BackupCommand::List { dir: None } => files::list(context).await,
         BackupCommand::Restore(args) => restore::run(*args, context).await,
-        BackupCommand::Copy(args) => restore::run((*args).into(), context).await,
+        BackupCommand::Copy(args) => restore::run(RestoreArgs::for_copy(*args), context).await,
         BackupCommand::Drill(args) => drill::run(args, context).await,
         BackupCommand::Verify { backup, opening, origin } => files::verify(backup, opening, origin, context).await,
     }

@@ -26,14 +26,8 @@ use crate::shared::shares::{ShareArgs, save_shares};
 /// Arguments of `backup restore`.
 #[derive(Args, Debug)]
 pub(crate) struct RestoreArgs {
-    /// Directory or s3://, gs:// or az:// URL with the backups, or one backup's file or URL [default: the destination
-    /// in the configuration]
-    #[arg(long, value_name = "SOURCE")]
-    backup: Option<PathBuf>,
-    /// Stop at this time ("2026-12-30 14:00" in UTC, or with an offset such as +01:00), at the end of this day, or
-    /// this long ago (1h), and list the later keys and revocations
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text).map(|time| time.end(now())))]
-    until: Option<Time>,
+    #[command(flatten)]
+    common: CommonArgs,
     /// Take over the configured destination without checking that the old cluster has stopped. It halts once the
     /// restored node starts
     #[arg(long)]
@@ -41,17 +35,6 @@ pub(crate) struct RestoreArgs {
     /// Go ahead although the result lacks changes that are in the configured destination, which the command has listed
     #[arg(long)]
     accept_loss: bool,
-    /// Set cluster time to this machine's clock, even if that is behind the backup or far ahead of it
-    #[arg(long)]
-    trust_clock: bool,
-    #[command(flatten)]
-    decryption: DecryptionArgs,
-    #[command(flatten)]
-    signer: SignerArgs,
-    #[command(flatten)]
-    node: NodeArgs,
-    #[command(flatten)]
-    shares: ShareArgs,
     /// Treat the old nodes as compromised: taint their authorities, so that the SVIDs they signed are replaced instead
     /// of trusted until they expire, and start a recovery that replaces the cluster's secrets
     #[arg(long)]
@@ -64,11 +47,11 @@ pub(crate) struct RestoreArgs {
     is_copy: bool,
 }
 
-/// Arguments of `backup copy`.
+/// Arguments of `backup copy`, which `backup restore` has too.
 #[derive(Args, Debug)]
-pub(crate) struct CopyArgs {
-    /// Directory or s3://, gs:// or az:// URL with the original's backups, or one backup's file or URL; after a named
-    /// backup, the log is applied up to the next restore [default: the destination in the configuration]
+pub(crate) struct CommonArgs {
+    /// Directory or s3://, gs:// or az:// URL with the backups, or one backup's file or URL [default: the destination
+    /// in the configuration]
     #[arg(long, value_name = "SOURCE")]
     backup: Option<PathBuf>,
     /// Stop at this time ("2026-12-30 14:00" in UTC, or with an offset such as +01:00), at the end of this day, or
@@ -88,22 +71,10 @@ pub(crate) struct CopyArgs {
     shares: ShareArgs,
 }
 
-impl From<CopyArgs> for RestoreArgs {
-    fn from(CopyArgs { backup, until, trust_clock, decryption, signer, node, shares }: CopyArgs) -> Self {
-        Self {
-            backup,
-            until,
-            force: false,
-            accept_loss: false,
-            trust_clock,
-            decryption,
-            signer,
-            node,
-            shares,
-            compromised: false,
-            latest_generation: 0,
-            is_copy: true,
-        }
+impl RestoreArgs {
+    /// Returns the arguments that make a copy.
+    pub(super) fn for_copy(common: CommonArgs) -> Self {
+        Self { common, force: false, accept_loss: false, compromised: false, latest_generation: 0, is_copy: true }
     }
 }
 
@@ -121,26 +92,26 @@ fn last_seen_generation(context: &Context, pinned: &[types::SpkiHash]) -> u64 {
 /// Runs the restore. Interrupting it leaves the data directory unchanged.
 pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Failure> {
     cli_common::process::private_memory::protect()?;
-    let RestoreArgs { decryption, signer, node, shares, latest_generation, .. } = args;
-    if let Some(until) = args.until.filter(|until| *until > now()) {
+    let CommonArgs { backup, until, trust_clock, decryption, signer, node, shares } = args.common;
+    if let Some(until) = until.filter(|until| *until > now()) {
         note(&format!("warning: `--until` {} is in the future by this machine's clock", until.to_rfc3339()));
     }
     let pinned = signer.pinned_keys(context)?;
     let config = node.load(|_| {})?;
     let passphrase = ask_for_passphrase(&config, true)?;
     let identities = decryption.require_identities().await?;
-    let seen = Generation::try_from(latest_generation.max(last_seen_generation(context, &pinned)))
+    let seen = Generation::try_from(args.latest_generation.max(last_seen_generation(context, &pinned)))
         .map_err(|error| Failure::new(cli_common::Exit::Invalid, error.to_string()))?;
     shares.create_dir()?;
     let counts = shares.seal_shares_dir.is_some().then_some((shares.seal_shares, shares.seal_threshold));
     let progress = Progress::new(None);
     let options = RestoreOptions {
         config,
-        source: args.backup,
-        until: args.until,
+        source: backup,
+        until,
         force: args.force,
         accepts_loss: args.accept_loss,
-        trusts_clock: args.trust_clock,
+        trusts_clock: trust_clock,
         identities,
         pinned,
         compromised: args.compromised,

@@ -1,6 +1,5 @@
 //! Tests that status, receipts and drills follow the contents of the backup destination
 //! (docs/spec/continuous-backup.md §7 and §8).
-#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::time::Duration;
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use audit::{Outcome, Record};
+use state::State;
 use types::{Action, Principal};
 
 use super::{BackupError, MissingChange, REPORT_ITEMS_MAX};
@@ -47,6 +48,13 @@ pub(crate) fn differences(
     Ok((only_one, only_other))
 }
 
+/// Whether `other` has all that `own` has acknowledged. `has_own_changes` says whether only `own` has some changes.
+pub(crate) fn may_replace(own: &State, other: &State, has_own_changes: bool) -> bool {
+    // After the head, an ancestry shows only how many entries a history has. Those of a clone are different ones.
+    let may_be_acknowledged = has_own_changes && own.protection().acknowledged_after_head().is_some();
+    own.is_contained_in(&other.log_history().ancestry) && !may_be_acknowledged
+}
+
 /// Returns a short hash of a record, so that a long log needs little memory.
 fn fingerprint(leaf: &[u8]) -> [u8; 8] {
     crypto::hash::sha256(leaf).first_chunk().copied().unwrap_or_default()
@@ -62,8 +70,9 @@ impl Changes {
     fn add(&mut self, leaf: &[u8]) {
         let Ok(Record { event, .. }) = Record::from_leaf(leaf) else { return };
         let adds_key_material = matches!(event.action, Action::CreateKey | Action::RotateKey);
-        let is_housekeeping = matches!(event.principal, Principal::Node(_));
-        if event.outcome != Outcome::Allow || (is_housekeeping && !adds_key_material) {
+        let is_from_node = matches!(event.principal, Principal::Node(_));
+        let is_housekeeping = is_from_node && !adds_key_material && event.action != Action::StartResponse;
+        if event.outcome != Outcome::Allow || is_housekeeping {
             return;
         }
         let resource = event.resource.as_str().to_owned();

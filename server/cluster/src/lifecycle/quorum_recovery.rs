@@ -268,7 +268,7 @@ fn restore_from_destination<'a>(
         let reason = format!("the changes that only this node has cannot be listed: {error}");
         replay.report_unknown_changes(RejectedObject { path: survivor.data_dir.join("audit"), reason });
     }
-    if !own.state.is_contained_in(&replay.state.log_history().ancestry) {
+    if !comparison::may_replace(&own.state, &replay.state, replay.report().missing_count > 0) {
         return Err(BackupError::Forked(Box::new(replay.report())));
     }
     // The seal must hold the root key of the state.

@@ -8,6 +8,7 @@ use state::{
 use types::{Generation, KeyId, KeyName, NamespaceName, OperatorName, Principal, Revision, SpkiHash};
 
 use super::simulation::{apply, as_leader, header};
+use crate::backup::comparison::may_replace;
 use crate::backup::destination::Destination;
 use crate::backup::log_end::{Contradiction, LogEnd};
 use crate::backup::log_store::LogStore;
@@ -158,6 +159,20 @@ fn key_from_a_time_without_a_destination_is_not_in_the_old_log() {
     assert_eq!(original.protection().index, None);
     create_key(&mut original);
     assert_eq!(log.contradiction(&original), Some(Contradiction::Forked(restored.generation())));
+}
+
+#[test]
+fn recovered_clone_does_not_replace_an_original_with_as_many_entries() {
+    let cluster = TestCluster::new();
+    let (mut log, mut original) = Log::start(&cluster);
+    let mut clone = original.clone();
+    create_key(&mut original);
+    while clone.index() <= original.index() {
+        as_leader(&mut clone, ProtectionCommand::Advance { stored: None, protected: Revision(0) });
+    }
+    let recovered = log.restore(&clone);
+    assert!(original.is_contained_in(&recovered.log_history().ancestry), "the ancestry cannot tell");
+    assert!(!may_replace(&original, &recovered, true));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use state::{
 };
 use types::{Generation, KeyId, KeyName, NamespaceName, OperatorName, Principal, Revision, SpkiHash, limits};
 
+use crate::backup::comparison::may_replace;
 use crate::backup::liveness::{HEARTBEAT_INTERVAL, WATCH_DURATION};
 use crate::backup::log_end::{Contradiction, LogEnd, LogObject};
 use crate::backup::log_ownership::{Decision, LogOwnership};
@@ -349,8 +350,9 @@ impl<'a> World<'a> {
         let mut disk = own.clone();
         if last_segment.is_some_and(|last| !own.state.descends_from(last)) {
             disk = Disk { destination, ..self.logs[destination].restorable.clone().expect("has a segment") };
-            let is_contained = own.state.is_contained_in(&disk.state.log_history().ancestry);
-            if !is_contained && self.bug != Some(Bug::RecoverWithoutComparison) {
+            let has_own_changes = !disk.acknowledged.is_superset(&own.acknowledged);
+            if !may_replace(&own.state, &disk.state, has_own_changes) && self.bug != Some(Bug::RecoverWithoutComparison)
+            {
                 return Ok(());
             }
         }

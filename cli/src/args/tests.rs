@@ -105,10 +105,12 @@ fn help_command_shows_example() {
 #[test]
 fn dry_run_applies_only_to_changes() {
     let parse = |line: &str| global_flags::parse(format!("chancery {line} --dry-run").split(' '));
-    for change in ["agent ban a", "cluster drain node-2", "role grant operators/a auditor", "seal delete 1"] {
+    for change in
+        ["agent ban a", "cluster drain node-2", "cluster recover", "role grant operators/a auditor", "seal delete 1"]
+    {
         assert!(parse(change).is_ok_and(|cli| cli.globals.dry_run), "{change}");
     }
-    for other in ["agent run", "status", "role list", "seal seal", "cluster recover", "auth operator key create"] {
+    for other in ["agent run", "status", "role list", "seal seal", "auth operator key create"] {
         assert!(parse(other).is_err(), "{other}");
     }
 }

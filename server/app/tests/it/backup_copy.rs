@@ -30,7 +30,8 @@ async fn copy_has_the_data_but_none_of_the_credentials() {
     let admin = JsonClient::admin(&original);
     let token = access_token(&admin).await;
     let agent = P256Signer::generate();
-    let request = json!({"kind": "JOIN_TOKEN_KIND_AGENT", "agentId": "edge", "allowedNamespaces": ["default"]});
+    let request =
+        json!({"kind": "JOIN_TOKEN_KIND_AGENT", "agentId": "edge", "allowedNamespaces": ["namespaces/default"]});
     let join_token = admin.must("ClusterService.CreateJoinToken", &request).await["token"].take();
     admin.with_key(&agent).must("AgentService.RedeemToken", &json!({"token": join_token})).await;
     let issuer = json!({"issuer": {"name": ISSUER, "subject": "CN=Corp"}, "selfSigned": true});
@@ -94,6 +95,7 @@ async fn copy_with_the_originals_settings_writes_nothing() {
     wait_for_archive(&original).await;
     assert!(is_polling(&original).await);
     original.stop(0).await;
+    original.release(0).await;
     let files = || (read_files(&destination.dir()), read_files(outputs.path()));
     let before = files();
 

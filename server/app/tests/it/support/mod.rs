@@ -654,7 +654,9 @@ impl Cluster {
 
     /// Returns the HTTP response from a node's metrics endpoint.
     pub(crate) async fn metrics(&self, index: usize) -> String {
-        self.get_from_health_port(index, "/metrics").await
+        let response = self.get_from_health_port(index, "/metrics").await;
+        // A search for `NAME 1` would also find `# HELP NAME 1 while ...`.
+        response.split_inclusive('\n').filter(|line| !line.starts_with('#')).collect()
     }
 
     /// Returns the HTTP response for `path` on a node's health port.

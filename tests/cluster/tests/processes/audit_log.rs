@@ -110,6 +110,8 @@ async fn check_key_usage(cluster: &Cluster, root: &Client, rounds: usize) {
         let usage = must(launcher::wait_for("a report that does not warn of a slow node", complete).await);
         usage["uses"].as_array().expect("is a list").clone()
     };
+    let rotate = kms::RotateKeyRequest { name: "namespaces/default/keys/orders".into(), ..Default::default() };
+    root.keys().rotate(rotate).await.expect("rotates");
     let rows = uses("key usage orders --since yesterday").await;
     let [decrypt, encrypt] = rows.as_slice() else { panic!("reads and rotations are not uses: {rows:?}") };
     assert_eq!(encrypt["principal"], "operators/worker");
@@ -272,8 +274,8 @@ async fn send_mixed_requests(client: &Client) {
     let encrypt =
         |name: &str, plaintext: Vec<u8>| kms::EncryptRequest { name: name.into(), plaintext, ..Default::default() };
     let ciphertext = client.crypto().encrypt(encrypt(key, b"x".to_vec())).await.expect("encrypts").ciphertext;
-    let rotate = kms::RotateKeyRequest { name: key.into(), ..Default::default() };
-    client.keys().rotate(rotate).await.expect("rotates");
+    // A change that waits for every node, such as a rotation, is repeated and recorded again if one of them is slow.
+    create_key(client, &format!("key-{}", u64::from_be_bytes(crypto::entropy::array()))).await;
     client.keys().get(kms::GetKeyRequest { name: key.into() }).await.expect("key should exist");
 
     client.keys().get(kms::GetKeyRequest { name: other.into() }).await.expect_err("key should not exist");

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use cli_common::input::values::parse_duration;
+use cli_common::input::values::{now, parse_duration};
 use cli_common::output::{counted, printable, with_fields};
 use cli_common::{Context, Exit, Failure};
 use serde_json::json;
@@ -12,7 +12,7 @@ use server::config::{BackupConfig, Config};
 use types::Millis;
 
 use super::files::DecryptionArgs;
-use super::freshness;
+use super::freshness::check_age;
 use super::signer::SignerArgs;
 use crate::shared::backups::{backup_failure, run_blocking};
 use crate::shared::node_args::user_config_file;
@@ -27,9 +27,9 @@ pub(crate) struct DrillArgs {
     /// A node's configuration file (TOML) [default: the one that `chancery init` wrote]
     #[arg(long, value_name = "FILE", conflicts_with = "backup")]
     config: Option<PathBuf>,
-    /// Accept a log that no cluster writes to, if its last entry is at most this old by this machine's clock
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    max_age: Option<Millis>,
+    /// Fail if the log's last entry is older than this by this machine's clock. A running cluster adds one every 10 s
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5m")]
+    max_age: Millis,
     #[command(flatten)]
     decryption: DecryptionArgs,
     #[command(flatten)]
@@ -45,15 +45,13 @@ pub(super) async fn run(args: DrillArgs, context: &Context) -> Result<(), Failur
         pinned: args.signer.pinned_keys(context)?,
         identities: args.decryption.require_identities().await?,
     };
-    let max_age = args.max_age;
-    let (report, recency) = run_blocking(move || {
-        let report = drill(&options).map_err(backup_failure)?;
-        // An incomplete log fails the drill in any case.
-        let recency = report.replay.quarantine.is_none().then(|| freshness::check(&options, &report, max_age));
-        Ok((report, recency.transpose()))
-    })
-    .await?;
+    // A long drill must not make the log look old.
+    let start = now();
+    let report = run_blocking(move || drill(&options).map_err(backup_failure)).await?;
     let DrillReport { verified, replay, versions, subjects, issuer_keys, abandoned_backups } = report;
+    let read_time = replay.as_of.clamp(start, now().max(start));
+    // An incomplete log fails the drill in any case.
+    let recency = replay.quarantine.is_none().then(|| check_age(replay.as_of, read_time, args.max_age)).transpose();
     let is_recent = matches!(recency, Ok(Some(_)));
     let cluster_id = &verified.inspected.manifest.cluster_id;
     let view = ReplayView::new(&replay);

@@ -78,7 +78,7 @@ pub(crate) enum BackupCommand {
     /// Restore the newest state in memory, and check that every key version unwraps
     ///
     /// Only reads the destination, so the cluster can keep running. Exits with 7 if a backup or the log is damaged or
-    /// incomplete, or if this may be an old copy: without --max-age, the cluster must add to the log within 45 s.
+    /// incomplete, or if its last entry is older than --max-age, as in an old copy.
     Drill(DrillArgs),
 }
 

@@ -3,6 +3,7 @@
 import shutil
 import unittest
 
+from harness import tools
 from harness.cluster import Cluster
 from harness.process import CommandFailed, run, step, wait_for
 
@@ -94,11 +95,13 @@ class Contents(unittest.TestCase):
             wait_for_status(cluster, RESTORABLE)
             drill(cluster, cluster.backups)
 
-    def test_drill_fails_on_a_copy_unless_its_age_is_accepted(self):
+    def test_drill_fails_on_an_old_copy_unless_its_age_is_accepted(self):
         with Cluster() as cluster:
             start(cluster)
             copy = cluster.directory / "copy"
             shutil.copytree(cluster.backups, copy, ignore=shutil.ignore_patterns(".partial-*"))
-            self.assertRaisesRegex(CommandFailed, "old copy", drill, cluster, copy)
-            self.assertRaisesRegex(CommandFailed, "more than --max-age", drill, cluster, copy, "--max-age", "10s")
-            self.assertIn("by this machine's clock", drill(cluster, copy, "--max-age", "1h"))
+            month_later = tools.faketime_environment(cluster.write("offset", "+30d"))
+            command = [tools.chancery(), "backup", "drill", "--backup", copy, "--backup-key", cluster.backup_key]
+            command += ["--any-cluster"]
+            self.assertRaisesRegex(CommandFailed, "old copy", run, *command, env=month_later)
+            self.assertIn("by this machine's clock", run(*command, "--max-age", "31d", env=month_later))

@@ -1,20 +1,16 @@
 //! Tests that status, receipts and drills follow the contents of the backup destination
 //! (docs/spec/continuous-backup.md §7 and §8).
 
-use std::time::Duration;
-
 use chancery_client::Client;
 use crypto::recipients::Identity;
 use proto::cluster::v1::{SiteRecovery, Survival};
 use proto::kms::v1 as kms;
-use server::backup::{DrillOptions, drill, wait_for_segment};
+use server::backup::{DrillOptions, drill};
 use server::config::BackupSettings;
 
-use crate::support::destination::{Destination, write_files};
-use crate::support::keys::{create_key, disable, rotate};
-use crate::support::{
-    Cluster, ClusterOptions, LONG_ELECTION_TIMEOUT, WAIT_TIMEOUT, clear_waiting_period, wait_until, wait_until_every,
-};
+use crate::support::destination::Destination;
+use crate::support::keys::{create_key, disable};
+use crate::support::{Cluster, ClusterOptions, LONG_ELECTION_TIMEOUT, clear_waiting_period, wait_until};
 
 fn offsite(destination: &Destination) -> BackupSettings {
     BackupSettings { site: Some("offsite".to_owned()), ..destination.settings() }
@@ -107,29 +103,5 @@ async fn receipt_gives_a_date_only_while_retention_can_keep_it() {
     cluster.start(0).await;
     wait_for_risk(&client, "`unknown.chybackup`").await;
     wait_until("no date", async || receipt().await.destination_state() == kms::DestinationState::Held).await;
-    cluster.stop_all().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn only_the_live_destination_gets_segments() {
-    let destination = Destination::new();
-    let (cluster, client) = start(&destination, 1).await;
-    let name = create_key(&client, "orders").await;
-    let copy = write_files(&destination.objects());
-    for (source, timeout, is_live) in
-        [(destination.dir(), WAIT_TIMEOUT, true), (copy.path().to_owned(), Duration::from_secs(1), false)]
-    {
-        let identities = destination.identities();
-        let options = DrillOptions { source: Some(source), config: None, identities, pinned: Vec::new() };
-        let watch = move || wait_for_segment(&options, &drill(&options)?.verified.inspected, timeout);
-        let watch = tokio::task::spawn_blocking(watch);
-        // Each rotation adds a segment at once. An idle leader would take 10 s.
-        wait_until_every(Duration::from_millis(500), "the watch to end", async || {
-            rotate(&client, &name).await;
-            watch.is_finished()
-        })
-        .await;
-        assert_eq!(watch.await.expect("should finish").expect("drills"), is_live);
-    }
     cluster.stop_all().await;
 }

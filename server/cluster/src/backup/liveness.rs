@@ -11,10 +11,8 @@ use state::State;
 use tokio::runtime::Handle;
 use transport::tls::Identity;
 
+use super::BackupError;
 use super::log_store::LogStore;
-use super::segment::Segment;
-use super::source::Source;
-use super::{BackupError, DrillOptions, InspectedBackup};
 use crate::trust_document::fetch_trust_statement;
 
 /// A leader writes a segment at least this often.
@@ -29,8 +27,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Watches `log`, whose newest object is `newest`, and fails as soon as it grows.
 pub(crate) fn check_log_is_idle(log: &LogStore, newest: u64) -> Result<(), BackupError> {
     tracing::info!("watching the backup log for {WATCH_DURATION:?}, to check that no cluster writes to it");
-    let Some(sequence) = wait_for_object(log, newest, Instant::now() + WATCH_DURATION)? else { return Ok(()) };
-    Err(BackupError::StillRunning(format!("it has just written `{}`", log.locate(sequence).display())))
+    let start = Instant::now();
+    while start.elapsed() < WATCH_DURATION {
+        std::thread::sleep(POLL_INTERVAL);
+        if let Some(&sequence) = log.list(newest.saturating_add(1))?.last() {
+            return Err(BackupError::StillRunning(format!("it has just written `{}`", log.locate(sequence).display())));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if the cluster of `state` responds at one of the API addresses. It may be serving although it cannot reach the
@@ -54,44 +58,4 @@ pub(crate) fn check_no_node_responds<'a>(
         Some(address) => Err(BackupError::StillRunning(format!("its node at {address} responds"))),
         None => Ok(()),
     }
-}
-
-/// Waits for the cluster that signed `backup` to add a segment to the log that a drill has read. Returns false if it
-/// adds none within `timeout`. Blocks.
-///
-/// # Errors
-/// Fails if the destination cannot be read.
-pub fn wait_for_segment(
-    options: &DrillOptions,
-    backup: &InspectedBackup,
-    timeout: Duration,
-) -> Result<bool, BackupError> {
-    let Some(cluster) = backup.manifest.cluster() else { return Ok(false) };
-    let source = Source::open(options.source.as_deref(), options.config.as_ref())?;
-    let log = LogStore::open(source.destination(), cluster);
-    let first = backup.manifest.log_sequence;
-    let mut last = log.list(first)?.pop().unwrap_or(first);
-    let deadline = Instant::now() + timeout;
-    while let Some(newest) = wait_for_object(&log, last, deadline)? {
-        let is_from_cluster = |(sequence, bytes): &(u64, Vec<u8>)| {
-            Segment::parse(bytes, cluster, *sequence)
-                .is_ok_and(|segment| segment.signer == backup.cluster_key_hash && segment.header.entries.is_some())
-        };
-        if log.read(&[newest])?.iter().any(is_from_cluster) {
-            return Ok(true);
-        }
-        last = newest;
-    }
-    Ok(false)
-}
-
-/// Waits until `log` has an object after `last`, and returns the newest. Returns `None` if it has none by `deadline`.
-fn wait_for_object(log: &LogStore, last: u64, deadline: Instant) -> Result<Option<u64>, BackupError> {
-    while Instant::now() < deadline {
-        std::thread::sleep(POLL_INTERVAL);
-        if let Some(newest) = log.list(last.saturating_add(1))?.pop() {
-            return Ok(Some(newest));
-        }
-    }
-    Ok(None)
 }

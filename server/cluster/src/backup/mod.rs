@@ -54,7 +54,6 @@ use crypto::LockedSecret;
 pub use destination::{download, list};
 pub use drill::{DrillOptions, DrillReport, drill};
 pub use error::BackupError;
-pub use liveness::wait_for_segment;
 pub use manifest::Manifest;
 pub use read::{InspectedBackup, inspect};
 pub use replay::{MissingChange, RejectedObject, ReplayReport};

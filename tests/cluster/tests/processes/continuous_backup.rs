@@ -121,7 +121,6 @@ async fn restore_with_log_keeps_revocations_without_quarantine() {
 
     for (number, source, exit_code, quarantined) in [(5, &fixture.backup, 7, 1), (6, &destination, 0, 0)] {
         let drill = ["backup", "drill", "--backup", path_str(source), "--backup-key", path_str(&fixture.identity)];
-        let drill = [&drill[..], &["--max-age", "1h"]].concat();
         assert_eq!(fixture.cli(&drill).status.code(), Some(exit_code), "{source:?}");
         let (_, restored) = restore(&fixture, number, source);
         assert_eq!(restored["namespaces_quarantined"], json!(quarantined), "{restored}");

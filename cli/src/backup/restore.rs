@@ -28,8 +28,8 @@ use crate::shared::shares::{ShareArgs, save_shares};
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     common: CommonArgs,
-    /// Take over the configured destination without checking that the old cluster has stopped. It halts once the
-    /// restored node starts
+    /// Do not check that the old cluster has stopped. If it has the same destination, it halts once the restored node
+    /// starts
     #[arg(long)]
     force: bool,
     /// Go ahead although the result lacks changes that are in the configured destination, which the command has listed

@@ -38,7 +38,9 @@ class Copies(unittest.TestCase):
             copied = shutil.copytree(cluster.backups, cluster.directory / "copied", ignore=shutil.ignore_patterns(".*"))
             cluster.config = ""
             source = ["--backup", copied, "--backup-key", cluster.backup_key]
-            cluster.cli("backup", "restore", *source, *self.other.flags())
+            restore = ["backup", "restore", *source, *self.other.flags()]
+            self.assertRaisesRegex(CommandFailed, "chancery backup copy", cluster.cli, *restore)
+            cluster.cli(*restore, "--force")
             self.other.start()
             self.other.wait_until_ready()
             cluster.cli("key", "list", node=self.other)

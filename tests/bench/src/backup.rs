@@ -99,7 +99,16 @@ async fn compare_restores(dir: &Path, identity: Identity, bench_config: BenchCon
         let data_dir = tempfile::tempdir_in(dir)?;
         let mut command = launcher::command(launcher::find_program()?);
         // The appended entries are dated in the future.
-        command.args(["backup", "restore", "--trust-clock", "--seal", "file", "--cluster-key", &cluster_key]);
+        command.args([
+            "backup",
+            "restore",
+            "--force",
+            "--trust-clock",
+            "--seal",
+            "file",
+            "--cluster-key",
+            &cluster_key,
+        ]);
         command.args(["--api-listen", "127.0.0.1:7443", "--peer-listen", "127.0.0.1:7444", "-o", "json"]);
         command.arg("--backup").arg(source).arg("--backup-key").arg(&key_file);
         command.arg("--data-dir").arg(data_dir.path().join("node")).env("CHANCERY_AUDIT_RESERVE_BYTES", "1048576");

@@ -240,24 +240,6 @@ async fn restore_from_staging_lists_all_that_production_has_done_since() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn restore_at_the_address_of_a_running_clusters_node_is_refused() {
-    let destination = Destination::new();
-    let (mut production, client) = start(destination.settings()).await;
-    let lost = production.add_node(SealKind::File).await;
-    production.wait_for_voters(&client, 2).await;
-    // The log has the new node once it has a later key.
-    create_key(&client, "payroll").await;
-    production.stop(lost).await;
-
-    let (_slot, mut config) = Cluster::reserve_slot(BackupSettings::default());
-    config.api = production.config(lost).api;
-    let options = restore_options(config, Some(destination.dir()), destination.identities(), production.key_hash());
-    let restored = restore(options).await;
-    assert!(matches!(restored, Err(BackupError::StillRunning(_))), "{restored:?}");
-    production.stop_all().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn node_that_has_lost_its_destination_halts_for_a_recovered_peer() {
     let destination = Destination::new();
     let (mut cluster, client) = start(destination.settings()).await;

@@ -217,6 +217,7 @@ async fn check_point_in_time(old: &Cluster, destination: &Destination, until: Ti
     let (_slot, config) = Cluster::reserve_slot(BackupSettings::default());
     let options = |until| RestoreOptions {
         until: Some(until),
+        force: true,
         ..restore_options(config.clone(), Some(destination.dir()), destination.identities(), old.key_hash())
     };
     let future = restore(options(now().after(types::Millis::from_hours(1)))).await;

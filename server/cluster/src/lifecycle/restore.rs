@@ -214,7 +214,7 @@ pub(crate) fn restore_into(
     let sealed_root = replay.keyring()?.root(sealed_epoch)?;
     let mut shares = write_seal(options, kind, &dir, &passphrase, cluster, &sealed_root)?;
 
-    let Takeover { generation, marker } = take_over(&mut replay, log.as_ref(), &api_address, options)?;
+    let Takeover { generation, marker } = take_over(&mut replay, log.as_ref(), options)?;
     let report = replay.report();
     let keyring = replay.keyring()?;
     let signer = P256Signer::generate();
@@ -273,14 +273,11 @@ pub(crate) fn restore_into(
 fn take_over(
     replay: &mut Replay<'_>,
     log: Option<&LogStore>,
-    api_address: &str,
     options: &RestoreOptions,
 ) -> Result<Takeover, BackupError> {
-    let RestoreOptions { force, accepts_loss, latest_generation, .. } = *options;
-    let has_log = log.map(|log| log.list(0)).transpose()?.is_some_and(|sequences| !sequences.is_empty());
-    // Even without a log, the old nodes can halt for a later generation at one of their addresses.
-    let replaces_node = replay.state.nodes().any(|(_, node)| node.info.api_address == api_address);
-    if !force && (has_log || replaces_node) {
+    let RestoreOptions { force, accepts_loss, latest_generation, is_copy, .. } = *options;
+    // Even without a log to take over, a client that has used the later generation would refuse the old one.
+    if !force && !is_copy {
         let addresses = replay.state.nodes().map(|(_, node)| &node.info.api_address);
         liveness::check_no_node_responds(&replay.state, addresses)?;
     }

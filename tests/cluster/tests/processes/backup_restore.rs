@@ -85,7 +85,7 @@ async fn cli_creates_verifies_and_restores_backup() {
     let listen_flags = restored_node.listen_flags();
     let mut restore = vec!["backup", "restore", "--backup", backup, "--backup-key", identity, "-o", "json"];
     restore.extend(
-        ["--seal", "file", "--data-dir", path_str(restored_node.dir())]
+        ["--force", "--seal", "file", "--data-dir", path_str(restored_node.dir())]
             .iter()
             .copied()
             .chain(listen_flags.iter().map(String::as_str)),

@@ -180,12 +180,17 @@ pub(super) fn file_names(dir: &Path) -> io::Result<Vec<String>> {
 
 fn remove_abandoned_files(dir: &Path) -> io::Result<()> {
     for path in file_names(dir)?.iter().filter(|name| name.starts_with(PARTIAL_PREFIX)).map(|name| dir.join(name)) {
-        let modified = fs::metadata(&path).and_then(|metadata| metadata.modified());
-        if modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > PARTIAL_AGE_MAX)) {
+        if is_abandoned(&path) {
             fs::remove_file(path)?;
         }
     }
     Ok(())
+}
+
+/// Whether a partial file is so old that no process can be writing it.
+pub(super) fn is_abandoned(path: &Path) -> bool {
+    let modified = fs::metadata(path).and_then(|metadata| metadata.modified());
+    modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > PARTIAL_AGE_MAX))
 }
 
 /// Reads a segment. Anything other than a regular file, such as a symbolic link, reads as empty, which is invalid.

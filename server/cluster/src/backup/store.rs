@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use types::Time;
 
+use super::log_store::is_abandoned;
 use super::manifest::Manifest;
 use super::read::read_manifest;
 use super::{BackupError, inspect};
@@ -112,12 +113,14 @@ pub(super) fn backup_file_name(manifest: &Manifest) -> String {
     format!("chancery-{time}-{:010}-node-{}.{COMPLETE_EXTENSION}", manifest.index, manifest.node)
 }
 
-/// Removes partial backups that this node left after a crash. Other nodes may be writing to the same directory.
+/// Removes partial backups that a crash has left. Another node's is kept while that node may be writing it.
 fn remove_partial(dir: &Path, node: u64) -> io::Result<()> {
     let suffix = format!("-node-{node}.{PARTIAL_EXTENSION}");
     for entry in fs::read_dir(dir)? {
         let path: PathBuf = entry?.path();
-        if path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.ends_with(&suffix)) {
+        let is_own = path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.ends_with(&suffix));
+        let is_partial = path.extension().is_some_and(|extension| extension == PARTIAL_EXTENSION);
+        if is_own || (is_partial && is_abandoned(&path)) {
             fs::remove_file(path)?;
         }
     }

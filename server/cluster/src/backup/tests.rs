@@ -547,6 +547,9 @@ fn failed_write_keeps_existing_backups() {
     // The next attempt removes a partial file left by a crash.
     let partial = dir.path().join("chancery-20200101T000000.000Z-node-1.chybackup-partial");
     std::fs::write(&partial, "half").expect("writes");
+    // It also removes an old one of a node that may no longer exist.
+    let other = std::fs::File::create(dir.path().join("chancery-20200101T000000.000Z-node-9.chybackup-partial"));
+    other.and_then(|file| file.set_modified(std::time::UNIX_EPOCH)).expect("writes");
     let next = store::save(dir.path(), &manifest, |out| out.write_all(&bytes)).expect("backup is saved");
     assert_eq!(names(dir.path()), [before, next]);
 }

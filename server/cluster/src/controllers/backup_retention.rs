@@ -62,7 +62,7 @@ impl Pruner {
         cluster_key: SpkiHash,
     ) -> Option<bool> {
         if self.failure.as_ref().is_some_and(|(_, retry)| Instant::now() < *retry) {
-            return None;
+            return Some(false);
         }
         self.sweeper.follow(plan);
         let swept = delete_backups(destination, &plan.delete, intact, cluster_key)

@@ -801,3 +801,28 @@ fn takeover_stops_if_the_log_gains_an_object_that_it_cannot_apply() {
     assert!(matches!(replay.take_over(&log, takeover), Err(BackupError::WouldLose(_))));
     assert_eq!(log.list(0).expect("lists"), [7, 8]);
 }
+
+#[test]
+fn takeover_without_force_stops_if_the_log_grows() {
+    let mut cluster = TestCluster::new();
+    cluster.apply(Principal::Node(NodeId(1)), ProtectionCommand::Cut { sequence: 7, id: [7; 16] }.into());
+    let dir = crate::tests::temporary();
+    let log = LogStore::open(&Destination::at(dir.path()).expect("opens"), CLUSTER);
+    let pending = segment::sign(&segment_header(&cluster.signer), &[], &cluster.signer).expect("signs");
+    assert!(log.create(7, pending).expect("writes"));
+    let options = ReplayOptions::default();
+    let mut replay =
+        Replay::new(cluster.state.clone(), cluster.keyring.roots(), ReplayReport::default(), options).expect("starts");
+    replay.follow_destination(&log).expect("reads the log");
+
+    let takeover = TakeoverOptions { force: false, accepts_loss: false, latest_generation: Generation::NONE };
+    let result = std::thread::scope(|scope| {
+        let task = scope.spawn(|| replay.take_over(&log, takeover));
+        for sequence in (8..).take_while(|_| !task.is_finished()) {
+            assert!(log.create(sequence, "segment".into()).expect("writes"));
+            std::thread::sleep(std::time::Duration::from_millis(100));
+        }
+        task.join().expect("should not panic")
+    });
+    assert!(matches!(result, Err(BackupError::StillRunning(_))));
+}

@@ -65,6 +65,7 @@ pub(crate) fn backup_failure(error: BackupError) -> Failure {
         | BackupError::NodeBehind
         | BackupError::StillRunning(_)
         | BackupError::WouldLose(_)
+        | BackupError::LogMissing
         | BackupError::Forked(_) => Exit::Conflict,
         BackupError::Settings(_) => Exit::Usage,
         BackupError::Refused(refusal) => Exit::from_reason(refusal.reason),
@@ -89,6 +90,10 @@ pub(crate) fn backup_failure(error: BackupError) -> Failure {
         BackupError::Forked(_) => failure.hint(
             "to keep this node's history, set `[backup]` to its own destination or an empty one; to use the other \
              history, keep this data directory, and run `chancery backup restore` into an empty one",
+        ),
+        BackupError::LogMissing => failure.hint(
+            "check that the destination is mounted, and that `[backup]` names it; if the log is lost or you do not want \
+             it, pass --accept-loss, which quarantines every namespace",
         ),
         BackupError::Clock { .. } => failure.hint("correct the system clock, or pass --trust-clock if it is correct"),
         BackupError::Damaged(_) => failure.hint("use another backup; see `chancery backup list`"),

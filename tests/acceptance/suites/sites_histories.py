@@ -189,6 +189,10 @@ class Mistakes(Production):
             cluster.cli("key", "disable", "leaked", "--timeout", "10s")
         away.rename(cluster.backups)
         wait_for("the node to halt", lambda: not self.is_running(node))
+        cluster.backups.rename(away)
+        cluster.backups.mkdir()
+        self.assertRaisesRegex(CommandFailed, "check that the destination is mounted", self.recover, node)
+        away.rename(cluster.backups)
         with self.assertRaisesRegex(CommandFailed, r"(?s)KeyService.DisableKey \S+leaked.*--accept-loss"):
             self.recover(node)
         self.assertNotIn("nothing needs to be repeated", self.recover(node, "--accept-loss"))

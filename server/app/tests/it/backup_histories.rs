@@ -204,6 +204,10 @@ async fn recovery_lists_a_revocation_that_only_the_reverted_node_has() {
 
     let options = || recover_options(&cluster, 0, destination.identities());
     let objects = destination.objects();
+    destination.replace_volume("unmounted");
+    let unmounted = recover_with(options()).await;
+    assert!(matches!(unmounted, Err(BackupError::LogMissing)), "{unmounted:?}");
+    destination.reconnect();
     let Err(BackupError::WouldLose(report)) = recover_with(options()).await else { panic!("should list the loss") };
     assert!(lists(&report.missing, Action::DisableKey, RETIRED), "{report:?}");
     assert!(lists(&report.missing_on_node, Action::CreateKey, PAYROLL), "{report:?}");
@@ -254,7 +258,8 @@ async fn node_that_has_lost_its_destination_halts_for_a_recovered_peer() {
     destination.disconnect();
     let replacement = Destination::new();
     cluster.set_backup(learner, replacement.settings());
-    recover_with(recover_options(&cluster, learner, Vec::new())).await.expect("promotes");
+    let options = RecoverOptions { accepts_loss: true, ..recover_options(&cluster, learner, Vec::new()) };
+    recover_with(options).await.expect("promotes");
     cluster.start(learner).await;
     let error = cluster.start_and_wait_for_failure(0).await;
     assert!(error.contains("generation 2 has superseded this node"), "{error}");

@@ -73,6 +73,12 @@ pub enum BackupError {
          node has acknowledged. Nothing was changed"
     )]
     Forked(Box<ReplayReport>),
+    /// The destination lacks the log that the node has written or followed. Nothing was changed.
+    #[error(
+        "the backup destination lacks the cluster's log, which may have keys and revocations that this node lacks. \
+         Nothing was changed"
+    )]
+    LogMissing,
     /// This machine's clock is implausible.
     #[error("this machine's clock reads {}, which is {reason}: cluster time would continue from this value", now.to_rfc3339())]
     Clock {

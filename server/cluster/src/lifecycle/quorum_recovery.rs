@@ -68,7 +68,7 @@ pub struct RecoverOptions {
     pub up_to_date: bool,
     /// Takes over the backup log even if another cluster is writing it. That one halts once this node starts.
     pub force: bool,
-    /// Goes ahead even if the result lacks changes that were not acknowledged, or the backup log is damaged.
+    /// Goes ahead even if the result lacks changes that were not acknowledged, or the backup log is damaged or missing.
     pub accepts_loss: bool,
     /// Only reports what the recovery would do.
     pub dry_run: bool,
@@ -230,7 +230,8 @@ fn catch_up<'a>(
     let Some(log) = restore::configured_log(&options.config, own.cluster())? else {
         return Ok(CaughtUp { takeover: own.next_generation(options.latest_generation)?, replay: own, backup: None });
     };
-    let takeover = match own.follow_destination(&log).and_then(|()| take_over(&mut own, &log, options)) {
+    let followed = own.follow_destination(&log).and_then(|()| check_log_is_present(&own, survivor, options));
+    let takeover = match followed.and_then(|()| take_over(&mut own, &log, options)) {
         Err(BackupError::NodeBehind) if !options.identities.is_empty() => {
             return restore_from_destination(&own, survivor, &log, replay_options, options);
         }
@@ -241,12 +242,26 @@ fn catch_up<'a>(
         Err(error @ BackupError::Io { .. }) => {
             return Err(failed(format!(
                 "the backup destination may have changes that this node lacks, and cannot be used: {error}. Repair \
-                 it or, if it is lost, configure another one, which quarantines every namespace"
+                 it or, if it is lost, configure an empty one and pass --accept-loss, which quarantines every namespace"
             )));
         }
         takeover => takeover?,
     };
     Ok(CaughtUp { replay: own, backup: None, takeover })
+}
+
+/// Fails if the destination lacks a log that may have later changes. A share that is not mounted looks like that.
+fn check_log_is_present(
+    own: &Replay<'_>,
+    survivor: &Survivor<'_>,
+    options: &RecoverOptions,
+) -> Result<(), BackupError> {
+    let had_log = own.state.protection().head.is_some() || has_halted(survivor.data_dir.path());
+    let is_absent = had_log && own.report().quarantine == Some(QuarantineReason::NoLog);
+    if is_absent && !survivor.is_sufficient && !options.accepts_loss {
+        return Err(BackupError::LogMissing);
+    }
+    Ok(())
 }
 
 /// Restores the destination's state in place of the node's `own`, unless that would lose what the node acknowledged.

@@ -46,7 +46,7 @@ pub(crate) struct RecoverArgs {
     /// halts once this node starts
     #[arg(long)]
     force: bool,
-    /// Go ahead although the result may lack changes, after the command has stopped and said why
+    /// Go ahead although the result may lack changes or undo revocations, after the command has stopped and said why
     #[arg(long)]
     accept_loss: bool,
     /// Do not quarantine the namespaces. Use this only if this node was in contact with the other nodes until they were

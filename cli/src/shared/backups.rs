@@ -65,13 +65,14 @@ pub(crate) fn backup_failure(error: BackupError) -> Failure {
         | BackupError::NodeBehind
         | BackupError::StillRunning(_)
         | BackupError::WouldLose(_)
+        | BackupError::WouldAdopt(_)
         | BackupError::LogMissing
         | BackupError::Forked(_) => Exit::Conflict,
         BackupError::Settings(_) => Exit::Usage,
         BackupError::Refused(refusal) => Exit::from_reason(refusal.reason),
         _ => Exit::Failed,
     };
-    if let BackupError::WouldLose(report) | BackupError::Forked(report) = &error {
+    if let BackupError::WouldLose(report) | BackupError::WouldAdopt(report) | BackupError::Forked(report) = &error {
         note(&ReplayView::new(report).lines().join("\n"));
     }
     let failure = Failure::new(exit, error.to_string());
@@ -90,6 +91,10 @@ pub(crate) fn backup_failure(error: BackupError) -> Failure {
         BackupError::Forked(_) => failure.hint(
             "to keep this node's history, set `[backup]` to its own destination or an empty one; to use the other \
              history, keep this data directory, and run `chancery backup restore` into an empty one",
+        ),
+        BackupError::WouldAdopt(_) => failure.hint(
+            "if that cluster was the real successor, pass --accept-loss; if it was a rehearsal or a mistake, keep only \
+             this node's history: set `[backup]` to its own destination or an empty one, and try again",
         ),
         BackupError::LogMissing => failure.hint(
             "check that the destination is mounted, and that `[backup]` names it; if the log is lost or you do not want \

@@ -67,6 +67,13 @@ class Production(unittest.TestCase):
         shutil.copytree(self.cluster.backups, copy, ignore=shutil.ignore_patterns(".*", "*-partial"))
         return copy, self.own_settings.replace(str(self.cluster.backups), str(copy))
 
+    def use_empty_destination(self):
+        """Creates a new destination for production, and returns the settings that name it."""
+        old, self.cluster.backups = self.cluster.backups, self.cluster.directory / self.name("backups")
+        self.cluster.backups.mkdir()
+        self.own_settings = self.own_settings.replace(str(old), str(self.cluster.backups))
+        return self.own_settings
+
     def new_node(self, settings):
         self._names += 1
         node = Node(self.cluster, 100 + self._names, self.cluster.directory)
@@ -173,6 +180,26 @@ class Mistakes(Production):
     def test_clone_of_a_running_node_halts(self):
         self.assertEqual(self.start(self.clone(self.own_settings), self.own_settings), "halted")
         self.assertFalse(self.production.metric("backup_destination_failing"))
+        self.finish()
+
+    def test_rehearsal_that_overwrites_the_destination_undoes_no_revocation(self):
+        self.production.process.stop()
+        copy, copy_settings = self.copy_destination()
+        rehearsal = self.restore(copy, copy_settings, "--force")
+        self.assertEqual(self.start(rehearsal, copy_settings), "writes")
+        shutil.copytree(self.cluster.directory / "root", self.cluster.directory / "rehearsal")
+        self.cluster.cli("key", "enable", self.disabled[0], credentials="rehearsal", node=rehearsal)
+        rehearsal.process.stop()
+        shutil.copytree(copy, self.cluster.backups, dirs_exist_ok=True)
+        self.assertEqual(self.start(self.production, self.own_settings), "halted")
+        self.assertRaisesRegex(CommandFailed, r"(?s)EnableKey.*an empty one", self.recover, self.production)
+
+        step("production keeps its own history")
+        self.production.config = self.use_empty_destination()
+        self.assertRaisesRegex(CommandFailed, "--accept-loss", self.recover, self.production)
+        self.recover(self.production, "--accept-loss")
+        self.assertEqual(self.start(self.production, self.own_settings), "writes")
+        self.cluster.cli("namespace", "release", "default")
         self.finish()
 
     def test_recovery_lists_a_revocation_that_was_never_protected(self):
@@ -285,11 +312,13 @@ class CarelessOperator(Production):
             other.process.stop()
         if outcome == "halted":
             self.assertIn("chancery cluster recover", (self.production.data / "halted.json").read_text())
-            self.recover(self.production)
+            try:
+                self.recover(self.production)
+            except CommandFailed as refusal:
+                self.assertIn("if that cluster was the real successor, pass --accept-loss", str(refusal))
+                self.recover(self.production, "--accept-loss")
         else:
             self.assertIn("give this cluster an empty one", self.production.process.log.read_text())
-            old, self.cluster.backups = self.cluster.backups, self.cluster.directory / self.name("backups")
-            self.cluster.backups.mkdir()
+            self.use_empty_destination()
             self.cluster.cli("backup", "create", "--out", self.cluster.backups / "first.chybackup")
-            self.own_settings = self.own_settings.replace(str(old), str(self.cluster.backups))
         self.assertEqual(self.start(self.production, self.own_settings), "writes")

@@ -126,6 +126,10 @@ async fn halted_node_resumes_once_its_destination_is_corrected() {
     production.set_backup(0, copy_settings);
     let error = production.start_and_wait_for_failure(0).await;
     assert!(error.contains("generation 2 has superseded this node") && error.contains("correct it"), "{error}");
+    production.release(0).await;
+    let recovered = recover_with(recover_options(&production, 0, destination.identities())).await;
+    let Err(BackupError::WouldAdopt(report)) = recovered else { panic!("should ask first: {recovered:?}") };
+    assert!(lists(&report.missing_on_node, Action::CreateKey, "namespaces/default/keys/experiment"), "{report:?}");
     production.set_backup(0, destination.settings());
     production.start(0).await;
     create_key(&client, "later").await;

@@ -73,6 +73,12 @@ pub enum BackupError {
          node has acknowledged. Nothing was changed"
     )]
     Forked(Box<ReplayReport>),
+    /// The destination holds a later generation, whose changes the report lists. Nothing was changed.
+    #[error(
+        "the backup destination holds a restored copy of the cluster, and this would apply all that was changed there, \
+         which can undo revocations. Nothing was changed"
+    )]
+    WouldAdopt(Box<ReplayReport>),
     /// The destination lacks the log that the node has written or followed. Nothing was changed.
     #[error(
         "the backup destination lacks the cluster's log, which may have keys and revocations that this node lacks. \

@@ -68,7 +68,8 @@ pub struct RecoverOptions {
     pub up_to_date: bool,
     /// Takes over the backup log even if another cluster is writing it. That one halts once this node starts.
     pub force: bool,
-    /// Goes ahead even if the result lacks changes that were not acknowledged, or the backup log is damaged or missing.
+    /// Goes ahead even if the result lacks changes that were not acknowledged, has those of a later generation, or the
+    /// backup log is damaged or missing.
     pub accepts_loss: bool,
     /// Only reports what the recovery would do.
     pub dry_run: bool,
@@ -285,6 +286,10 @@ fn restore_from_destination<'a>(
     }
     if !comparison::may_replace(&own.state, &replay.state, replay.report().missing_count > 0) {
         return Err(BackupError::Forked(Box::new(replay.report())));
+    }
+    // The later generation may have been a rehearsal, in which an admin undid a revocation.
+    if replay.state.generation() > own.state.generation() && !options.accepts_loss && !options.dry_run {
+        return Err(BackupError::WouldAdopt(Box::new(replay.report())));
     }
     // The seal must hold the root key of the state.
     let root_id = |state: &State| state.root_keys().and_then(|row| row.id);

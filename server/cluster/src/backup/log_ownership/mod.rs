@@ -90,7 +90,8 @@ impl LogOwnership {
                 "generation {generation} has superseded this node, as `{path}` shows. This node's data is unchanged. \
                  If `[backup]` names the wrong destination, correct it and start again. If the takeover was intended, \
                  move the data directory aside, and join the host as a new node. If not, stop the other cluster, and \
-                 run `chancery cluster recover --config FILE --backup-key FILE` here"
+                 run `chancery cluster recover --config FILE --backup-key FILE` here, which lists that cluster's \
+                 changes and lets you choose"
             )),
             Contradiction::TakenBack => halt(format!(
                 "the cluster that this node was restored or recovered from has continued the log, as `{path}` shows. \

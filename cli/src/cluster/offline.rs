@@ -157,6 +157,7 @@ impl Show for RecoveredView {
         lines.extend(log.lines());
         lines.extend(log.complete.then(|| "no key or revocation is missing: nothing needs to be repeated".to_owned()));
         if *dry_run {
+            lines.extend(review.is_quarantined().then(|| "the namespaces would be quarantined".to_owned()));
             return lines.join("\n");
         }
         lines.push(

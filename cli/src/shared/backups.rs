@@ -100,6 +100,10 @@ pub(crate) fn backup_failure(error: BackupError) -> Failure {
             "check that the destination is mounted, and that `[backup]` names it; if the log is lost or you do not want \
              it, pass --accept-loss, which quarantines every namespace",
         ),
+        BackupError::NotEmpty { .. } => failure.hint(
+            "give the new node its own `data_dir` and addresses; only to replace the node in that directory, stop it \
+             first, and then move the directory aside",
+        ),
         BackupError::Clock { .. } => failure.hint("correct the system clock, or pass --trust-clock if it is correct"),
         BackupError::Damaged(_) => failure.hint("use another backup; see `chancery backup list`"),
         BackupError::NoIdentity { .. } => failure.hint("use the backup key for a recipient listed above"),
@@ -136,6 +140,11 @@ impl ReviewView {
             login_secrets_revoked: is_incomplete,
             is_exposed: replay.is_exposed,
         }
+    }
+
+    /// Whether the namespaces are in restore quarantine.
+    pub(crate) const fn is_quarantined(&self) -> bool {
+        self.quarantine_reason.is_some()
     }
 
     /// Returns the steps in the order in which to take them.

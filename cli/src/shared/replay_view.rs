@@ -80,7 +80,7 @@ impl ReplayView {
             lines.push(format!("rejected `{path}`: {reason}"));
         }
         lines.extend(list("missing", &self.missing_changes, self.missing_change_count));
-        lines.extend(list("this node lacks the", &self.missing_on_node, self.missing_on_node_count));
+        lines.extend(list("destination-only", &self.missing_on_node, self.missing_on_node_count));
         // Any writer of the destination can choose the names of its objects.
         lines.iter().map(|line| printable(line)).collect()
     }

@@ -58,9 +58,8 @@ pub(crate) fn check_destination(
     original: ClusterId,
 ) -> Result<(), BackupError> {
     let Some(destination) = Destination::open(config)? else { return Ok(()) };
-    let mut owners = destination.latest_first()?.into_iter().filter_map(|backup| backup.manifest?.cluster());
     // The log comes second, because it can have millions of objects, and a node repeats this check every second.
-    let other = match owners.find(|owner| *owner != cluster) {
+    let other = match destination.clusters()?.into_iter().find(|owner| *owner != cluster) {
         Some(other) => other,
         None if LogStore::open(&destination, original).list(0)?.is_empty() => return Ok(()),
         None => original,

@@ -175,10 +175,9 @@ impl Destination {
         deleted.map_err(BackupError::io(&path))
     }
 
-    /// Returns whether there is any backup of the cluster, also one that an admin put here.
-    pub(crate) fn has_backup_of(&self, cluster: ClusterId) -> Result<bool, BackupError> {
-        let mut manifests = self.latest_first()?.into_iter().filter_map(|backup| backup.manifest);
-        Ok(manifests.any(|manifest| manifest.cluster() == Some(cluster)))
+    /// Returns the cluster of each backup, including those that an admin put here.
+    pub(crate) fn clusters(&self) -> Result<Vec<ClusterId>, BackupError> {
+        Ok(self.latest_first()?.into_iter().filter_map(|backup| backup.manifest?.cluster()).collect())
     }
 
     fn in_bucket(location: &BucketLocation) -> Result<Self, BackupError> {

@@ -50,7 +50,7 @@ pub enum BackupError {
     #[error("cannot use the backup: {0}")]
     UnsupportedVersion(#[from] state::UnsupportedVersion),
     /// The data directory is not empty.
-    #[error("`{}` is not empty: move it aside first, or restore the backup into another directory", path.display())]
+    #[error("`{}` is not empty, and may belong to another node. Nothing was changed", path.display())]
     NotEmpty {
         /// The data directory.
         path: PathBuf,

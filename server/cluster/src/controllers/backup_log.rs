@@ -242,12 +242,16 @@ impl BackupLog {
     async fn check_is_not_empty(&self) -> Result<(), StepError> {
         let config = self.node.config.backup.clone();
         let cluster = self.unsealed.cluster;
-        if self.with_store(move |_| Destination::require(&config)?.has_backup_of(cluster)).await? {
+        let owners = self.with_store(move |_| Destination::require(&config)?.clusters()).await?;
+        if owners.contains(&cluster) {
             return Ok(());
         }
-        let text = "it lacks the log that the cluster wrote: check that it is mounted, and that all nodes share one \
-                    destination. To start again in a new one, put a backup from `chancery backup create` in it";
-        Err(StepError::Destination(text.to_owned()))
+        Err(StepError::Destination(match owners.first() {
+            Some(other) => format!("it has the backups of cluster {other}, and none of this one: correct `[backup]`"),
+            None => "it lacks the log that the cluster wrote: check that it is mounted, and that all nodes share one \
+                     destination. To start again in a new one, put a backup from `chancery backup create` in it"
+                .to_owned(),
+        }))
     }
 
     /// Fails if this cluster is a copy, and the destination is another cluster's. This must precede every write.
@@ -422,8 +426,10 @@ impl BackupLog {
 
     /// Reports a failure, during which the node serves its existing keys, unless it has halted before.
     fn report_failure(&self, reason: String) {
-        self.set_failure(Some(reason));
-        if !has_halted(self.node.data_dir.path()) {
+        if has_halted(self.node.data_dir.path()) {
+            self.set_failure(Some(format!("{reason}. This node has halted before, so it serves nothing meanwhile")));
+        } else {
+            self.set_failure(Some(reason));
             self.unsealed.protection.allow_serving();
         }
     }

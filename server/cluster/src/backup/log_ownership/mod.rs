@@ -11,7 +11,8 @@ use super::log_end::{Contradiction, LogEnd, LogObject};
 const CLAIM_TIMEOUT: Duration = Duration::from_mins(5);
 /// How a cluster that shares a destination with another gets its own.
 const OWN_DESTINATION_ADVICE: &str = "Correct `[backup]` if it names the wrong destination. Otherwise, give this \
-    cluster an empty one, and put a backup from `chancery backup create` in it";
+    cluster an empty one, and put a backup from `chancery backup create` in it. Do not delete the present one: it may \
+    have keys and revocations that this cluster lacks, which `chancery backup copy` can restore";
 
 /// What one process has seen of the backup log.
 pub(crate) struct LogOwnership {

@@ -37,7 +37,7 @@ named_enum! {
         PrincipalStreams = "principal_streams",
         /// Open streams charged to one namespace.
         NamespaceStreams = "namespace_streams",
-        /// Bytes that one principal adds to the backup log. They count for less if the destination is fast.
+        /// Bytes that one principal adds to the backup log. They count for more while a slow destination is behind.
         PrincipalLogBytes = "principal_log_bytes_per_second",
         /// Bytes of the backup log that are charged to one namespace.
         NamespaceLogBytes = "namespace_log_bytes_per_second",
@@ -61,8 +61,8 @@ impl Limit {
             Self::NamespaceRsaOperations => 4_000,
             Self::PrincipalStreams => 64,
             Self::NamespaceStreams => 128,
-            Self::PrincipalLogBytes => 64 << 10,
-            Self::NamespaceLogBytes => 128 << 10,
+            Self::PrincipalLogBytes => 1 << 20,
+            Self::NamespaceLogBytes => 2 << 20,
         }
     }
 

@@ -49,7 +49,7 @@ async fn refused_request_is_audited_but_not_backed_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn log_bytes_limit_a_tenant_but_refuse_no_revocation() {
+async fn log_bytes_limit_a_tenant_but_not_its_small_revocations() {
     let destination = Destination::new();
     let cluster = Cluster::form_with_backups(1, destination.settings()).await;
     let admin = JsonClient::admin(&cluster);
@@ -61,14 +61,8 @@ async fn log_bytes_limit_a_tenant_but_refuse_no_revocation() {
     admin.grant("operators/ann", "key-admin", "namespaces/default").await;
     let key = |namespace: &str, id: &str| json!({"parent": format!("namespaces/{namespace}"), "keyId": id});
 
-    // Small changes are free while the destination keeps up.
-    for id in ["first", "other", "another"] {
-        eve.must("KeyService.CreateKey", &key("evil", id)).await;
-    }
-
-    // This entry is too large for that, and paying for it takes hours.
-    admin.grant("operators/eve", "policy-admin", "namespaces/evil").await;
-    eve.must("PolicyService.ApplyPolicies", &large_policies("evil", "x")).await;
+    // Any entry is admitted, but paying for it takes minutes.
+    eve.must("KeyService.CreateKey", &key("evil", "first")).await;
     let refusal = eve.call("KeyService.CreateKey", &key("evil", "second")).await.expect_err("is limited");
     assert_eq!(refusal.reason, Reason::RateLimited);
     assert!(refusal.message.contains("namespace_log_bytes_per_second"), "{refusal}");
@@ -76,20 +70,15 @@ async fn log_bytes_limit_a_tenant_but_refuse_no_revocation() {
     admin.must("KeyService.CreateKey", &key("evil", "third")).await;
     eve.must("KeyService.DisableKey", &json!({"name": "namespaces/evil/keys/first"})).await;
 
-    // The reserve pays for no large revocation, so the second one waits for about a second.
-    let namespace =
-        json!({"namespaceId": "slow", "namespace": {"limits": {"namespace_log_bytes_per_second": "24000"}}});
-    admin.must("NamespaceService.CreateNamespace", &namespace).await;
-    admin.grant("operators/eve", "policy-admin", "namespaces/slow").await;
-    for letter in ["x", "y"] {
-        eve.must("PolicyService.ApplyPolicies", &large_policies("slow", letter)).await;
-    }
+    admin.grant("operators/eve", "policy-admin", "namespaces/evil").await;
+    let large = eve.call("PolicyService.ApplyPolicies", &large_policies("evil")).await;
+    assert_eq!(large.expect_err("is limited").reason, Reason::RateLimited);
     cluster.stop_all().await;
 }
 
 /// Returns a change of 140 KB to the policies of a namespace, which counts as a revocation.
-fn large_policies(namespace: &str, letter: &str) -> Value {
-    let text = format!("// {}\nforbid (principal, action == Action::\"Sign\", resource);", letter.repeat(7_000));
+fn large_policies(namespace: &str) -> Value {
+    let text = format!("// {}\nforbid (principal, action == Action::\"Sign\", resource);", "x".repeat(7_000));
     let files: Map<String, Value> = (0..20).map(|number| (format!("large-{number}"), json!(text))).collect();
     json!({"parent": format!("namespaces/{namespace}"), "changes": {"set": files}})
 }

@@ -1,19 +1,19 @@
 //! Scales the cost of a log entry to the speed of the backup destination (docs/operate/limits.md).
 //!
-//! The limits on log bytes give a tenant a share of a slow destination. A fixed rate would waste most of a fast one.
+//! The limits on log bytes are stated for a fast destination. At that rate, one tenant would saturate a slow one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The bytes per second of the destination for which the limits are stated.
+/// The bytes per second of the slowest destination that the default limits share fairly.
 const BASE_SPEED: u64 = 512 * 1_024;
-/// The highest multiple of that speed. With it, a namespace's default burst still fits in the log tail.
+/// The multiple of that speed for which the limits are stated.
 const FACTOR_MAX: u64 = 16;
 /// The time that a smaller segment takes says little about the speed.
 const MEASURED_BYTES_MIN: u64 = 64 * 1_024;
-/// Entries are free while the destination lacks no more than this. Small segments cannot show that it is fast, and
-/// this much delays others by a quarter of a second at the base speed. It is enough for a segment to be measured.
-const FREE_BACKLOG_BYTES: u64 = 2 * MEASURED_BYTES_MIN;
+/// The destination keeps up while it lacks no more than this. Small segments cannot show that it is fast, and this much
+/// delays others by a quarter of a second at the base speed. It is enough for a segment to be measured.
+const NORMAL_BACKLOG_BYTES: u64 = 2 * MEASURED_BYTES_MIN;
 /// Only a write that takes longer can lower the estimate. The time of a shorter one may be mostly latency.
 const SLOW_WRITE: Duration = Duration::from_secs(1);
 
@@ -43,11 +43,12 @@ impl DestinationSpeed {
     }
 
     /// Returns what the rate limits charge for an entry of `bytes`, behind `backlog` bytes that the destination lacks.
-    pub(crate) fn cost(&self, bytes: usize, backlog: usize) -> u64 {
-        if backlog.saturating_add(bytes) as u64 <= FREE_BACKLOG_BYTES {
-            return 0;
+    /// That is never less than its size.
+    pub(crate) fn cost(&self, bytes: u64, backlog: u64) -> u64 {
+        if backlog.saturating_add(bytes) <= NORMAL_BACKLOG_BYTES {
+            return bytes;
         }
-        (bytes as u64).div_ceil(self.0.load(Ordering::Relaxed))
+        bytes.saturating_mul(FACTOR_MAX) / self.0.load(Ordering::Relaxed)
     }
 }
 
@@ -56,9 +57,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_free_while_the_destination_keeps_up() {
+    fn entries_cost_their_size_while_the_destination_keeps_up() {
         let speed = DestinationSpeed::default();
-        for (bytes, backlog, cost) in [(800, 0, 0), (800, 100_000, 0), (800, 200_000, 800), (750_000, 0, 750_000)] {
+        for (bytes, backlog, cost) in
+            [(800, 0, 800), (800, 100_000, 800), (800, 200_000, 12_800), (750_000, 0, 12_000_000)]
+        {
             assert_eq!(speed.cost(bytes, backlog), cost, "{bytes} bytes behind {backlog}");
         }
     }
@@ -82,7 +85,7 @@ mod tests {
             (100_000, 5_000, 1_600),
         ] {
             speed.record(bytes, Duration::from_millis(millis));
-            assert_eq!(speed.cost(1_600, 1 << 20), cost, "after {bytes} bytes in {millis} ms");
+            assert_eq!(speed.cost(100, 1 << 20), cost, "after {bytes} bytes in {millis} ms");
         }
     }
 }

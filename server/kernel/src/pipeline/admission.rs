@@ -1,7 +1,5 @@
 //! Admission: decides who pays for an authenticated call, and applies the rate limits before it is executed.
 
-use std::time::Duration;
-
 use audit::{DetailValue, Event, Tenant};
 use policy::roles::ANY_AUTHENTICATED;
 use types::action::ActionKind;
@@ -16,8 +14,6 @@ use crate::node::unsealed::{StateView, UnsealedNode};
 
 /// Typical size of the field names, numbers, action and source address of an audit record.
 pub const RECORD_OVERHEAD_BYTES: usize = 220;
-/// How often a waiting revocation tries to pay for its log entry.
-const LOG_BYTES_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Charges a call, and stores in `caller` the accounts that pay for its audit records.
 ///
@@ -93,43 +89,27 @@ pub fn admit_traffic<'a>(
     Ok(())
 }
 
-/// Charges the caller for a log entry of `bytes`, which the backup destination must take.
+/// Charges the caller for a log entry of `bytes`, which the backup destination must take. Admins and deployers pay
+/// nothing. They can change the limits, and their plans and migrations can be large.
 ///
 /// # Errors
 /// Returns `RateLimited` if the caller or its namespace has not paid for its earlier entries yet.
-pub fn admit_log_entry(node: &Node, unsealed: &UnsealedNode, caller: &Caller, bytes: usize) -> Result<(), Refusal> {
-    take_log_bytes(unsealed, caller, bytes, false).map_err(|rejection| {
-        node.metrics.record_rate_limited(rejection.limit);
-        rejection.refusal
-    })
-}
-
-/// Like [`admit_log_entry`], for a change that revokes access. Returns false if it must wait.
-pub(super) fn admit_revocation_entry(unsealed: &UnsealedNode, caller: &Caller, bytes: usize) -> bool {
-    take_log_bytes(unsealed, caller, bytes, true).is_ok()
-}
-
-/// Waits until the caller can be charged for a revocation of `bytes`, and charges it. A caller that cancels pays
-/// nothing, so it cannot build up a debt that would block its namespace.
-pub(super) async fn await_revocation_entry(unsealed: &UnsealedNode, caller: &Caller, bytes: usize) {
-    while !admit_revocation_entry(unsealed, caller, bytes) {
-        tokio::time::sleep(LOG_BYTES_POLL_INTERVAL).await;
-    }
-}
-
-/// Admins and deployers pay nothing. They can change the limits, and their plans and migrations can be large.
-fn take_log_bytes(
+pub fn admit_log_entry(
+    node: &Node,
     unsealed: &UnsealedNode,
     caller: &Caller,
     bytes: usize,
     is_revocation: bool,
-) -> Result<(), Rejection> {
+) -> Result<(), Refusal> {
     let state = unsealed.state();
     if !state.has_destination() || is_privileged(&state, caller) {
         return Ok(());
     }
-    let cost = unsealed.protection.speed.cost(bytes, unsealed.log_tail.bytes());
-    caller.admission.take_log_bytes(cost, is_revocation)
+    let cost = unsealed.protection.speed.cost(bytes as u64, unsealed.log_tail.bytes() as u64);
+    caller.admission.take_log_bytes(bytes as u64, cost, is_revocation).map_err(|rejection| {
+        node.metrics.record_rate_limited(rejection.limit);
+        rejection.refusal
+    })
 }
 
 /// Returns the size of an event's leaf without encoding it. The fields that a caller can enlarge are counted exactly.

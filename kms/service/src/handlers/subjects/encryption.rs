@@ -236,7 +236,7 @@ async fn create_keys(
     State::clone(state).apply(&Entry { index: state.index() + 1, proposal }).reply?;
     // The entry and its audit record name this node, but the caller causes them.
     let bytes = state::codec::encode_command(&command).len();
-    admit_log_entry(context.node, context.unsealed, context.caller, bytes)?;
+    admit_log_entry(context.node, context.unsealed, context.caller, bytes, false)?;
     context.caller.admission.charge_audit_bytes(RECORD_OVERHEAD_BYTES as u64);
     let turn = context.unsealed.proposals.wait_for_turn(context.tenant(), bytes).await?;
     let unsealed = context.node.unsealed()?;

@@ -105,11 +105,13 @@ impl Accounts {
         Some(account)
     }
 
-    /// Removes the accounts that have no open stream and have been idle long enough to refill.
+    /// Removes the accounts that have no open stream and no debt, and have been idle long enough to refill.
     pub(super) fn remove_idle(&self) {
         for shard in &self.shards {
             shard.write().retain(|_, account| {
-                account.is_used.swap(false, Ordering::Relaxed) || account.open_streams.load(Ordering::Relaxed) > 0
+                account.is_used.swap(false, Ordering::Relaxed)
+                    || account.open_streams.load(Ordering::Relaxed) > 0
+                    || account.log_bytes.take(0).is_err()
             });
         }
     }

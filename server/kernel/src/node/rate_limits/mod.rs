@@ -268,9 +268,9 @@ impl Admission {
         self.throttles.iter().for_each(|throttle| throttle.charge(bytes));
     }
 
-    /// Charges the size of a log entry, unless an account is still in debt from earlier ones. An entry of any size can
-    /// therefore be admitted.
-    pub(crate) fn take_log_bytes(&self, bytes: u64, is_revocation: bool) -> Result<(), Rejection> {
+    /// Charges `cost` for a log entry of `bytes`, unless an account is still in debt from earlier ones. An entry of any
+    /// size can therefore be admitted.
+    pub(crate) fn take_log_bytes(&self, bytes: u64, cost: u64, is_revocation: bool) -> Result<(), Rejection> {
         let is_small = bytes <= SMALL_ENTRY_BYTES_MAX;
         let is_small_revocation = is_small && is_revocation;
         for (payer, account) in ["the caller", "the namespace"].into_iter().zip(&self.accounts) {
@@ -281,7 +281,7 @@ impl Admission {
             }
             return Err(exceeded(payer, excess));
         }
-        self.accounts.iter().flatten().for_each(|account| account.log_bucket(is_small_revocation).charge(bytes));
+        self.accounts.iter().flatten().for_each(|account| account.log_bucket(is_small_revocation).charge(cost));
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use tokio::time::advance;
 use types::{Limit, NodeId, Time};
 
 use super::*;
+use crate::node::destination_speed::DestinationSpeed;
 
 const AGENT: &str = "agents/host";
 const APP: &str = "spiffe://td/ns/pay/app";
@@ -87,10 +88,11 @@ async fn audit_bytes_are_charged_to_the_whole_namespace() {
     assert_eq!(other(), None);
 }
 
-/// Admits a change with a log entry of `bytes`. An error is the name of the exceeded limit.
+/// Admits a log entry of `bytes` for a slow destination. An error is the name of the exceeded limit.
 fn write(limits: &RateLimits, caller: (&str, &str), action: Action, bytes: u64) -> Result<(), &'static str> {
     let is_revocation = matches!(action, Action::DisableKey | Action::ApplyPolicies);
-    admit(limits, caller, action)?.take_log_bytes(bytes, is_revocation).map_err(|rejection| rejection.limit)
+    let cost = DestinationSpeed::default().cost(bytes, 1 << 20);
+    admit(limits, caller, action)?.take_log_bytes(bytes, cost, is_revocation).map_err(|rejection| rejection.limit)
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,12 +125,15 @@ async fn large_entry_is_admitted_and_paid_for_afterward() {
     assert_eq!(write(&limits, (APP, "pay"), Action::CreateKey, 1_000), Err("namespace_log_bytes_per_second"));
     assert!(admit(&limits, (APP, "pay"), Action::Encrypt).is_ok(), "keys still work");
     assert_eq!(write(&limits, ann, Action::DisableKey, 1_000), Ok(()));
+    limits.remove_idle();
+    limits.remove_idle();
+    assert!(write(&limits, ann, Action::CreateKey, 1_000).is_err(), "an idle account keeps its debt");
     advance(Duration::from_secs(60)).await;
     assert_eq!(write(&limits, ann, Action::CreateKey, 1_000), Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_revocation_waits_only_for_other_small_revocations() {
+async fn small_revocation_is_limited_only_by_other_small_revocations() {
     const OTHER: &str = "spiffe://td/ns/pay/other";
     let limits = RateLimits::new(LimitValues::new());
     assert_eq!(write(&limits, (OTHER, "pay"), Action::ApplyPolicies, 3 << 20), Ok(()));

@@ -31,9 +31,7 @@ use crate::limits;
 use crate::node::Node;
 use crate::node::fence::FenceTerm;
 use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
-use crate::pipeline::admission::{
-    RECORD_OVERHEAD_BYTES, admit_log_entry, admit_revocation_entry, await_revocation_entry, record_bytes,
-};
+use crate::pipeline::admission::{RECORD_OVERHEAD_BYTES, admit_log_entry, record_bytes};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::authorization::Authorization;
 use crate::pipeline::authz::authorize_request;
@@ -84,7 +82,7 @@ pub(super) async fn propose_with_retries(request: Admitted<'_>) -> Result<Outcom
 }
 
 async fn run_stages(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
-    let Admitted { node, unsealed, message, caller, .. } = request;
+    let Admitted { unsealed, message, caller, target, .. } = request;
 
     // 1. Answer a retry from its idempotency record.
     if let Some(replayed) = request.replay().await? {
@@ -98,7 +96,9 @@ async fn run_stages(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
     let inputs = preparable.prepare().await;
     let mut turns = Turns::default();
     if inputs.is_ok() {
-        request.wait_for_turn(&mut turns).await?;
+        let tenant = caller.tenant(&unsealed.state(), target.containing_namespace());
+        turns.wait_for_tenant(unsealed, tenant, message.encoded_len()).await?;
+        request.compile_policies().await;
     }
 
     // 3. An earlier copy of the request may have been applied during those waits, and can be why `prepare` failed.
@@ -112,7 +112,6 @@ async fn run_stages(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
     }
 
     for attempts_left in (0..limits::MUTATION_ATTEMPTS_MAX).rev() {
-        let mut is_paid = false;
         let validated = loop {
             // 4. Authorize against the current state. Build and validate the proposal against that same state.
             let validated = match stale_state.check(|| request.authorize()?.build(&inputs)?.validate()).await {
@@ -120,40 +119,22 @@ async fn run_stages(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
                 Err(Invalid { refusal, event: Some(event) }) => return Ok(Outcome::Invalid { refusal, event }),
                 Err(Invalid { refusal, event: None }) => return Err(refusal.into()),
             };
-            let is_revocation = validated.proposal.command.requires_fence();
 
-            // 5. Pay for the entry's bytes. A revocation is not refused, but waits, without holding back other changes.
-            if !is_paid {
-                is_paid = true;
-                let bytes = state::codec::encode_proposal(&validated.proposal).len();
-                if !is_revocation {
-                    admit_log_entry(node, unsealed, caller, bytes)?;
-                } else if !admit_revocation_entry(unsealed, caller, bytes) {
-                    turns = Turns::default();
-                    await_revocation_entry(unsealed, caller, bytes).await;
-                    request.wait_for_turn(&mut turns).await?;
-                    if let Some(replayed) = request.replay().await? {
-                        return Ok(replayed);
-                    }
-                    continue;
-                }
-            }
-
-            // 6. Revocations that need no role go one at a time. Those that go first invalidate our proposal.
-            if !needs_no_role || !is_revocation || turns.is_in_revocation_gate() {
+            // 5. Revocations that need no role go one at a time. Those that go first invalidate our proposal.
+            if !needs_no_role || !validated.proposal.command.requires_fence() || turns.is_in_revocation_gate() {
                 break validated;
             }
             turns.enter_revocation_gate(unsealed).await;
         };
 
-        // 7. Commit. Unless the preconditions failed, the result is final.
+        // 6. Commit. Unless the preconditions failed, the result is final.
         let applied;
-        (applied, turns) = validated.charge().propose(turns).await?;
+        (applied, turns) = validated.charge()?.propose(turns).await?;
         if !applied.is_conflict() {
             return applied.finish(inputs, turns).await;
         }
 
-        // 8. Hold back the changes that could make the next attempt conflict too.
+        // 7. Hold back the changes that could make the next attempt conflict too.
         if attempts_left == 1 && is_privileged(&unsealed.state(), caller) {
             turns.run_alone(unsealed).await;
         } else if attempts_left > 0 {
@@ -244,14 +225,6 @@ impl<'a> Admitted<'a> {
         let response = record.outcome.and_then(|reply| self.response(&state, Prepared::default(), &reply));
         let index = if record.awaits_protection && !record.fenced { state.index() } else { record.index };
         Ok(Some(Outcome::Replayed { response, entry: record.index, index }))
-    }
-
-    /// Waits until the request's tenant may propose it.
-    async fn wait_for_turn(self, turns: &mut Turns) -> Result<(), Refusal> {
-        let tenant = self.caller.tenant(&self.unsealed.state(), self.target.containing_namespace());
-        turns.wait_for_tenant(self.unsealed, tenant, self.message.encoded_len()).await?;
-        self.compile_policies().await;
-        Ok(())
     }
 
     /// Compiles the target's policies if they have changed, so that [`Self::authorize`] does not block the thread.
@@ -392,14 +365,16 @@ struct Validated<'a> {
 }
 
 impl<'a> Validated<'a> {
-    /// Charges a tenant for the part of a revocation's audit record that exceeds the estimate. A small request can
-    /// remove large rows.
-    fn charge(self) -> Charged<'a> {
-        let Admitted { message, caller, .. } = self.request;
-        if caller.admission.has_namespace() && self.proposal.command.requires_fence() {
+    /// Charges a tenant for the log entry, and for the part of a revocation's audit record that exceeds the estimate. A
+    /// small request can remove large rows.
+    fn charge(self) -> Result<Charged<'a>, Refusal> {
+        let Admitted { node, unsealed, message, caller, .. } = self.request;
+        let is_revocation = self.proposal.command.requires_fence();
+        admit_log_entry(node, unsealed, caller, state::codec::encode_proposal(&self.proposal).len(), is_revocation)?;
+        if caller.admission.has_namespace() && is_revocation {
             caller.admission.charge_audit_bytes(self.record_bytes.saturating_sub(estimated_record_bytes(message)));
         }
-        Charged(self)
+        Ok(Charged(self))
     }
 }
 

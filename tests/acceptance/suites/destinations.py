@@ -17,7 +17,7 @@ class OtherDestination:
     """Puts another destination in the guide's settings and variables. The commands stay as they are written."""
 
     def execute(self, name, script):
-        if GUIDE_URL in script:
+        if GUIDE_URL in script or "AWS_ENDPOINT_URL" in script:
             variables = "".join(f"{variable}={value}\n" for variable, value in self.variables().items())
             script = re.sub(r"(?m)(^AWS_.*\n)+", variables, self.configure(script))
             script = script.replace("audit.archive.url", 'audit.archive.interval = "1s"\naudit.archive.url')
@@ -45,7 +45,7 @@ class Directory(OtherDestination, docs.Production):
 
     def prepare(self, name):
         super().prepare(name)
-        if name in docs.NODES:
+        if name in [*docs.NODES, "staging"]:
             self.hosts["s3"].share(self.SHARE, self.hosts[name])
 
     def configure(self, script):

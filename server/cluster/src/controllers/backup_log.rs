@@ -358,6 +358,7 @@ impl BackupLog {
             ancestry: state.log_history().ancestry,
             follows: None,
         };
+        let started = Instant::now();
         // Sign here, so that a thread that hangs on the destination holds no key.
         let recipients = recipients.clone();
         let encode = move || segment::sign(&header, &segment::encrypt(&recipients, &root, &entries)?, &signer);
@@ -374,7 +375,6 @@ impl BackupLog {
             }
             log.create(cut.sequence, bytes)
         };
-        let started = Instant::now();
         if !self.with_store(create).await? {
             // The head was damaged, or the previous leader or a restore came first. The next check shows which.
             return Err(StepError::Interrupted);

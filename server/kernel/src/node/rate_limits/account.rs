@@ -112,6 +112,7 @@ impl Accounts {
                 account.is_used.swap(false, Ordering::Relaxed)
                     || account.open_streams.load(Ordering::Relaxed) > 0
                     || account.log_bytes.take(0).is_err()
+                    || account.revocation_log_bytes.take(0).is_err()
             });
         }
     }

@@ -118,6 +118,8 @@ pub struct Admission {
     stream_permits: Vec<Arc<StreamPermit>>,
     /// Whether the call may fall back on the reserve.
     is_incident_response: bool,
+    /// Whether the caller is an operator or a user.
+    is_person: bool,
     /// Whether a limit is exceeded, so that the reserve pays for the call.
     uses_reserve: bool,
 }
@@ -213,7 +215,11 @@ impl RateLimits {
     }
 
     fn try_admit(&self, call: &Call<'_>) -> Result<Admission, Rejection> {
-        let mut admission = Admission { is_incident_response: call.is_incident_response(), ..Admission::default() };
+        let mut admission = Admission {
+            is_incident_response: call.is_incident_response(),
+            is_person: call.is_person(),
+            ..Admission::default()
+        };
         admission.uses_reserve = self.restrictions.read().check(call, &mut admission.throttles)?;
         // Check the principal first, so that a call over the principal's limit costs its namespace nothing.
         let keys = [
@@ -242,9 +248,13 @@ impl Call<'_> {
     /// Returns whether a person is investigating or stopping a misbehaving caller. A namespace that is over its limits
     /// must not lock such people out.
     fn is_incident_response(&self) -> bool {
-        matches!(self.principal, Principal::Operator(_) | Principal::User(_))
+        self.is_person()
             && !self.is_denied
             && (matches!(self.action, Action::SearchRecords | Action::TailRecords) || removes_access(self.action))
+    }
+
+    const fn is_person(&self) -> bool {
+        matches!(self.principal, Principal::Operator(_) | Principal::User(_))
     }
 
     fn payer(&self, is_principal: bool) -> String {
@@ -276,7 +286,7 @@ impl Admission {
         for (payer, account) in ["the caller", "the namespace"].into_iter().zip(&self.accounts) {
             let Some(account) = account else { continue };
             let Err(excess) = account.log_bucket(is_small_revocation).take(0) else { continue };
-            if self.is_incident_response && is_small && self.take_reserve(bytes).is_ok() {
+            if self.is_person && is_small_revocation && self.take_reserve(bytes).is_ok() {
                 return Ok(());
             }
             return Err(exceeded(payer, excess));

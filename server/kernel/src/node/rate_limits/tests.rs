@@ -90,7 +90,7 @@ async fn audit_bytes_are_charged_to_the_whole_namespace() {
 
 /// Admits a log entry of `bytes` for a slow destination. An error is the name of the exceeded limit.
 fn write(limits: &RateLimits, caller: (&str, &str), action: Action, bytes: u64) -> Result<(), &'static str> {
-    let is_revocation = matches!(action, Action::DisableKey | Action::ApplyPolicies);
+    let is_revocation = matches!(action, Action::DisableKey | Action::DeleteAlias | Action::ApplyPolicies);
     let cost = DestinationSpeed::default().cost(bytes, 1 << 20);
     admit(limits, caller, action)?.take_log_bytes(bytes, cost, is_revocation).map_err(|rejection| rejection.limit)
 }
@@ -144,7 +144,7 @@ async fn small_revocation_is_limited_only_by_other_small_revocations() {
     assert_eq!(flood(APP), Some("principal_log_bytes_per_second"));
     assert!(flood(OTHER).is_some());
     assert_eq!(flood("spiffe://td/ns/pay/third"), Some("namespace_log_bytes_per_second"));
-    assert_eq!(write(&limits, ("operators/ann", "pay"), Action::DisableKey, 1_000), Ok(()), "the reserve pays");
+    assert_eq!(write(&limits, ("operators/ann", "pay"), Action::DeleteAlias, 1_000), Ok(()), "the reserve pays");
 }
 
 #[tokio::test(start_paused = true)]

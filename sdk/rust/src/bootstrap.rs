@@ -81,7 +81,7 @@ pub(crate) async fn fetch_from_any(
                 (NodeFailureKind::Other, message)
             }
             Err(FetchError::Request(RetryDecision::Retry { kind, message, unreachable, .. })) => {
-                any_reachable |= !unreachable;
+                any_reachable |= !unreachable || kind == NodeFailureKind::TimedOut;
                 (kind, message)
             }
             Err(FetchError::Request(RetryDecision::Sealed)) => {

@@ -35,8 +35,8 @@ use crate::hedge::{HedgePolicy, HedgedAttempts};
 use crate::retry_policy::{RetryDecision, backoff, classify, most_informative, timed_out};
 use crate::shared_backoff::{Failure, REPORT_DELAY_BACKOFFS, SharedBackoff, jitter};
 
-/// How long to keep retrying when no endpoint accepts connections. Such an outage is not a failover, so waiting for the
-/// call's full timeout would not help.
+/// How long to keep retrying when every endpoint refuses connections. Such an outage is not a failover, so waiting for
+/// the call's full timeout would not help. A node that is slow to respond gets the full timeout.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum timeout of one attempt, regardless of how many nodes share the call's timeout.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -748,7 +748,8 @@ impl RetryState {
     /// Records a failed attempt. Returns its error if no retry can succeed.
     async fn record(&mut self, client: &Client, node: &NodeConnection, decision: RetryDecision) -> Result<(), Error> {
         tracing::debug!(node = %node.address, ?decision, "attempt failed");
-        self.any_reachable |= !matches!(decision, RetryDecision::Retry { unreachable: true, .. });
+        self.any_reachable |=
+            !matches!(decision, RetryDecision::Retry { kind: NodeFailureKind::Other, unreachable: true, .. });
         match decision {
             RetryDecision::Fail(error) => return Err(error),
             RetryDecision::Sealed => self.record_failure(node, NodeFailureKind::Sealed, "sealed".to_owned()),
@@ -909,6 +910,19 @@ mod tests {
         assert_eq!(next_untried(2, 4, &[0]), Some(2), "node 1 may be in the same dead site as node 0");
         assert_eq!(next_untried(2, 4, &[0, 2, 3]), Some(1));
         assert_eq!(next_untried(2, 4, &[0, 2, 3, 1]), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_handshake_is_retried_until_the_timeout() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("binds");
+        let address = Address::parse(&silent.local_addr().expect("is bound").to_string()).expect("is valid");
+        let signer = crypto::sign::P256Signer::generate();
+        let identity = transport::tls::Identity::self_signed(&signer, "test", types::Time(1_800_000_000_000));
+        let config = Config::new(vec![address], identity.expect("signs"), types::SpkiHash([7; 32]));
+        let start = Instant::now();
+        let result = fetch_trust_document(&Config { timeout: Duration::from_secs(60), ..config }, None).await;
+        assert!(matches!(result, Err(Error::Unreachable { .. })));
+        assert!(start.elapsed() > Duration::from_secs(55), "gave up after {:?}", start.elapsed());
     }
 
     #[tokio::test(start_paused = true)]

@@ -96,8 +96,8 @@ pub(crate) enum ClusterCommand {
     ///
     /// Also promotes a second site, and repairs a cluster that has halted after a rollback. Run this as the node's
     /// user, with its configuration. It starts a new generation from the node's own log, or from the backup destination
-    /// if that is ahead, and lists what each lacks. It never discards what the node has acknowledged. The node keeps its
-    /// seals and gets a new ID. Never start the other nodes with their old data: join them as new nodes.
+    /// if that is ahead, and lists what each lacks. It never discards what the node has acknowledged. The node keeps
+    /// its seals and gets a new ID. Never start the other nodes with their old data: join them as new nodes.
     #[cfg(feature = "server")]
     Recover(offline::RecoverArgs),
     /// Follow and finish the recovery from a compromised node

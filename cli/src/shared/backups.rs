@@ -97,8 +97,8 @@ pub(crate) fn backup_failure(error: BackupError) -> Failure {
              this node's history: set `[backup]` to its own destination or an empty one, and try again",
         ),
         BackupError::LogMissing => failure.hint(
-            "check that the destination is mounted, and that `[backup]` names it; if the log is lost or you do not want \
-             it, pass --accept-loss, which quarantines every namespace",
+            "check that the destination is mounted, and that `[backup]` names it; if the log is lost or you do not \
+             want it, pass --accept-loss, which quarantines every namespace",
         ),
         BackupError::NotEmpty { .. } => failure.hint(
             "give the new node its own `data_dir` and addresses; only to replace the node in that directory, stop it \

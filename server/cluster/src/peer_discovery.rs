@@ -102,7 +102,8 @@ impl PeerDiscovery {
             tracing::warn!(
                 address = %self.node.peer_address,
                 "this node's peer address has changed and is being announced to the other nodes; if all of them have moved \
-                 too, stop the nodes and run `chancery cluster set-addresses` on each"
+                 too, stop the nodes and run `chancery cluster set-addresses` on each. For a rehearsal or staging, \
+                 do not clone the disks, but use `chancery backup copy`"
             );
         }
         loop {

@@ -185,12 +185,22 @@ class Mistakes(Production):
     def test_rehearsal_that_overwrites_the_destination_undoes_no_revocation(self):
         self.production.process.stop()
         copy, copy_settings = self.copy_destination()
-        rehearsal = self.restore(copy, copy_settings, "--force")
-        self.assertEqual(self.start(rehearsal, copy_settings), "writes")
-        shutil.copytree(self.cluster.directory / "root", self.cluster.directory / "rehearsal")
-        self.cluster.cli("key", "enable", self.disabled[0], credentials="rehearsal", node=rehearsal)
-        rehearsal.process.stop()
+        self.enable_key_in(self.restore(copy, copy_settings, "--force"), copy_settings)
         shutil.copytree(copy, self.cluster.backups, dirs_exist_ok=True)
+        self.keep_own_history()
+
+    def test_clone_that_runs_while_production_is_stopped_undoes_no_revocation(self):
+        self.production.process.stop()
+        self.enable_key_in(self.clone(self.own_settings), self.own_settings)
+        self.keep_own_history()
+
+    def enable_key_in(self, other, settings):
+        self.assertEqual(self.start(other, settings), "writes")
+        shutil.copytree(self.cluster.directory / "root", self.cluster.directory / "other")
+        self.cluster.cli("key", "enable", self.disabled[0], credentials="other", node=other)
+        other.process.stop()
+
+    def keep_own_history(self):
         self.assertEqual(self.start(self.production, self.own_settings), "halted")
         self.assertRaisesRegex(CommandFailed, r"(?s)EnableKey.*an empty one", self.recover, self.production)
 

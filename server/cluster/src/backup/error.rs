@@ -73,10 +73,10 @@ pub enum BackupError {
          node has acknowledged. Nothing was changed"
     )]
     Forked(Box<ReplayReport>),
-    /// The destination holds a later generation, whose changes the report lists. Nothing was changed.
+    /// The destination holds a history that went on without this node, whose changes the report lists. Nothing was changed.
     #[error(
-        "the backup destination holds a restored copy of the cluster, and this would apply all that was changed there, \
-         which can undo revocations. Nothing was changed"
+        "the backup destination has changes from a restored copy or a clone of the cluster, and applying them can \
+         undo revocations. Nothing was changed"
     )]
     WouldAdopt(Box<ReplayReport>),
     /// The destination lacks the log that the node has written or followed. Nothing was changed.

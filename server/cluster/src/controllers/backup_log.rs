@@ -249,7 +249,8 @@ impl BackupLog {
         Err(StepError::Destination(match owners.first() {
             Some(other) => format!("it has the backups of cluster {other}, and none of this one: correct `[backup]`"),
             None => "it lacks the log that the cluster wrote: check that it is mounted, and that all nodes share one \
-                     destination. To start again in a new one, put a backup from `chancery backup create` in it"
+                     destination. Only if the old log is lost, start a new one by putting a backup from `chancery \
+                     backup create` in it: after a rollback of the disks, the old log has keys that they lack"
                 .to_owned(),
         }))
     }

@@ -68,7 +68,7 @@ pub struct RecoverOptions {
     pub up_to_date: bool,
     /// Takes over the backup log even if another cluster is writing it. That one halts once this node starts.
     pub force: bool,
-    /// Goes ahead even if the result lacks changes that were not acknowledged, has those of a later generation, or the
+    /// Goes ahead even if the result lacks changes that were not acknowledged, has those of a copy or a clone, or the
     /// backup log is damaged or missing.
     pub accepts_loss: bool,
     /// Only reports what the recovery would do.
@@ -287,8 +287,12 @@ fn restore_from_destination<'a>(
     if !comparison::may_replace(&own.state, &replay.state, replay.report().missing_count > 0) {
         return Err(BackupError::Forked(Box::new(replay.report())));
     }
-    // The later generation may have been a rehearsal, in which an admin undid a revocation.
-    if replay.state.generation() > own.state.generation() && !options.accepts_loss && !options.dry_run {
+    // A history that went on elsewhere may be a rehearsal or a clone, in which an admin undid a revocation.
+    let host = |state: &State| {
+        let info = state.node(survivor.node).map(|node| &node.info);
+        (state.generation(), info.map(|info| (info.api_address.clone(), info.peer_address.clone())))
+    };
+    if host(&replay.state) != host(&own.state) && !options.accepts_loss && !options.dry_run {
         return Err(BackupError::WouldAdopt(Box::new(replay.report())));
     }
     // The seal must hold the root key of the state.
@@ -380,7 +384,7 @@ fn check_quorum_is_lost(data_dir: &DataDir, membership: &Membership, is_halted: 
     let available: Vec<String> = Handle::current().block_on(join_all(probes)).into_iter().flatten().collect();
     if available.len() * 2 > members.voters.len() {
         let text = format!(
-            "the cluster has not lost its quorum: {} of {} voters are available ({}). Start and unseal them, and use \
+            "the cluster has not lost its quorum: {} of {} voters are available, counting this one ({}). Start and unseal them, and use \
              `chancery cluster replace` for the lost nodes",
             available.len(),
             members.voters.len(),

@@ -174,7 +174,8 @@ async fn clone_halts_and_cannot_be_recovered_beside_its_original() {
     let mut clone = production.start_restored(slot);
     assert!(clone.wait_for_failure(0).await.contains("rolled back or cloned"));
     clone.release(0).await;
-    let options = RecoverOptions { force: false, ..recover_options(&clone, 0, destination.identities()) };
+    let options =
+        RecoverOptions { force: false, accepts_loss: true, ..recover_options(&clone, 0, destination.identities()) };
     let recovered = recover_with(options).await;
     assert!(matches!(recovered, Err(BackupError::StillRunning(_))), "{recovered:?}");
     create_key(&client, "later").await;

@@ -292,8 +292,14 @@ fn restore_from_destination<'a>(
         let info = state.node(survivor.node).map(|node| &node.info);
         (state.generation(), info.map(|info| (info.api_address.clone(), info.peer_address.clone())))
     };
-    if host(&replay.state) != host(&own.state) && !options.accepts_loss && !options.dry_run {
-        return Err(BackupError::WouldAdopt(Box::new(replay.report())));
+    if host(&replay.state) != host(&own.state) && !options.dry_run {
+        if !options.force {
+            let addresses = replay.state.nodes().map(|(_, node)| &node.info.api_address);
+            liveness::check_no_node_responds(&replay.state, addresses)?;
+        }
+        if !options.accepts_loss {
+            return Err(BackupError::WouldAdopt(Box::new(replay.report())));
+        }
     }
     // The seal must hold the root key of the state.
     let root_id = |state: &State| state.root_keys().and_then(|row| row.id);

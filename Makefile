@@ -138,6 +138,11 @@ sim: sim-build ## Simulate Raft, the loss of a site and wrong clocks: SEEDS=30, 
 sim-state: ## Simulate the state machine with 20,000 seeds, starting at SEED=1
 	SEED=$(SEED) SEEDS=20000 LONG_SEEDS=500 $(SIM_TEST) seeds::
 
+# TRACE=1 prints what happens in each run.
+sim-years: ## Simulate ten years of wrong clocks with 1,000 seeds, starting at SEED=1
+	SEED=$(SEED) SEEDS=$(if $(filter file,$(origin SEEDS)),1000,$(SEEDS)) cargo test --locked --profile $(SIM_PROFILE) \
+		--package sim --test it years::service_returns -- --nocapture
+
 sim-plants: sim-build ## Check that the Raft simulation finds each deliberate bug within 100 seeds
 	$(SIM) plants $(SEED)
 
@@ -247,14 +252,17 @@ docs: $(MDBOOK) ## Build the documentation as a book in target/book
 # CHANCERY_BIN if that is set, which must be a binary of this commit.
 DIST_DIR ?= target/packages
 IMAGE ?= chancery
+# The binary contains this date, and treats an earlier clock as not set.
+dist: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || echo 0)
 dist: ## Build a tarball, a .deb, an OCI image, an SBOM and checksums in DIST_DIR=target/packages
 	$(if $(CHANCERY_BIN),,cargo build --locked --profile dist --package chancery-cli)
-	SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct 2>/dev/null || echo 0)} \
-		python3 deploy/package/dist.py $(or $(CHANCERY_BIN),target/dist/chancery) $(DIST_DIR) $(IMAGE)
+	python3 deploy/package/dist.py $(or $(CHANCERY_BIN),target/dist/chancery) $(DIST_DIR) $(IMAGE)
 
 # See docs/spec/compatibility.md. Fails if that directory exists, or if there are uncommitted changes, because the
 # baseline names HEAD as its source.
 baseline: PROFILE = dev
+# The recording node runs two years in the past, and is ready only after the date of its build.
+baseline: export SOURCE_DATE_EPOCH = 0
 baseline: ## Record the data of HEAD in tests/baseline/release-X.Y.Z, for the version in Cargo.toml
 	@git diff --quiet HEAD || { echo "the baseline must match HEAD: commit your changes first" >&2; exit 2; }
 	cargo test --workspace --locked --test it regenerate_recorded_log -- --ignored

@@ -51,7 +51,7 @@ pub enum AgentError {
     /// The cluster no longer accepts an agent that has no evidence and no unused join token.
     #[error(
         "agent `{name}` was removed or its enrollment has expired: if `chancery status` shows the wrong time, correct \
-         the nodes' clocks and run `chancery cluster reset-time`; otherwise restart the agent with a join token from \
+         the nodes' clocks; otherwise restart the agent with a join token from \
          `chancery cluster token create --for agent --agent {name}`"
     )]
     EnrollmentLost {

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use ca::{Authority, DnsName, Issuer, NodeSigningRequest, Serial, Step};
 use crypto::sign::P256Signer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use types::{Millis, NodeId, TrustDomain};
+use types::{Millis, Moment, NodeId, TrustDomain};
 
 use crate::common::clock;
 use crate::upstream::{
@@ -34,8 +34,8 @@ impl Host {
         let root = root.into_der();
         let point = P256Signer::generate().public_point();
         let mut authority = Authority::generated(NodeId(1), root.clone(), point, &trust_domain, now).expect("lints");
-        authority.advance(Step::Publish, now, 1).expect("published");
-        authority.advance(Step::Activate, now, 1).expect("active");
+        authority.advance(Step::Publish, Moment::start(now), 1).expect("published");
+        authority.advance(Step::Activate, Moment::start(now), 1).expect("active");
         let request = NodeSigningRequest {
             node: NodeId(1),
             key: &ca::RequestedKey::from_csr(&ca::certificate_request(&key).expect("create CSR")).expect("parse CSR"),

@@ -2,6 +2,8 @@
 #
 # The rules assume that the nodes of one cluster share a `job` label that contains "chancery". Each `runbook_url` is
 # relative to the root of the source tree. `make acceptance SUITE=incidents` causes the fault behind each alert.
+#
+# An alert is critical only if a person must act now. The loss of one node is not, because the others serve.
 groups:
   - name: chancery-nodes
     rules:
@@ -14,27 +16,16 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape {{ or $labels.instance \"a voter\" }} of {{ $labels.job }}."
           runbook_url: docs/runbooks/README.md#chancerytargetdown
-      - alert: ChanceryNoNodeReady
-        expr: max by (job) (chancery_ready) == 0 or absent(chancery_ready)
+      - alert: ChanceryClusterUnavailable
+        expr: |
+          max by (job) (chancery_ready) == 0
+          or max by (job) (chancery_raft_has_leader and chancery_sealed == 0) == 0
+          or absent(chancery_ready)
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "No Chancery node can serve requests."
-          runbook_url: docs/runbooks/README.md#chancerynonodeready
-      - alert: ChanceryNodeSealed
-        expr: chancery_sealed == 1 unless chancery_damaged == 1
-        for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: "Node {{ $labels.instance }} is sealed."
-          runbook_url: docs/runbooks/README.md#chancerynodesealed
-      - alert: ChanceryNodeDamaged
-        expr: chancery_damaged == 1
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: "Node {{ $labels.instance }} has damaged files, and must be replaced."
-          runbook_url: docs/runbooks/README.md#chancerynodedamaged
+          summary: "Cluster {{ or $labels.job \"chancery\" }} has no leader, or no node that can serve requests."
+          runbook_url: docs/runbooks/README.md#chanceryclusterunavailable
       - alert: ChanceryNodeCloned
         expr: max by (job) (chancery_cloned_nodes) > 0
         for: 1m
@@ -43,19 +34,12 @@ groups:
           summary: "Two processes claim to be the same node of cluster {{ $labels.job }}."
           runbook_url: docs/runbooks/README.md#chancerynodecloned
       - alert: ChanceryNodeNotReady
-        expr: chancery_ready == 0 and chancery_sealed == 0
+        expr: chancery_ready == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.instance }} is unsealed but cannot serve requests."
+          summary: "Node {{ $labels.instance }} cannot serve requests. Run `chancery doctor` on it."
           runbook_url: docs/runbooks/README.md#chancerynodenotready
-      - alert: ChanceryNoLeader
-        expr: max by (job) (chancery_raft_has_leader and chancery_sealed == 0) == 0
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: "Cluster {{ $labels.job }} has no leader."
-          runbook_url: docs/runbooks/README.md#chancerynoleader
       - alert: ChanceryFrequentElections
         expr: max by (job) (changes(chancery_raft_term[30m])) > 5
         for: 5m
@@ -70,31 +54,18 @@ groups:
         annotations:
           summary: "The state of node {{ $labels.instance }} differs from that of another node."
           runbook_url: docs/runbooks/README.md#chancerystatemismatch
-      - alert: ChanceryClockSkew
-        expr: abs(chancery_clock_skew_seconds) > 5 and chancery_sealed == 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "The clock of node {{ $labels.instance }} is wrong by more than 5 seconds."
-          runbook_url: docs/runbooks/README.md#chanceryclockskew
-      # Rules that use `time()` are right only while this alert is silent.
+      # The cluster follows most nodes' clocks, so only another clock shows that they are wrong together. Rules that use
+      # `time()` are right only while this alert is silent.
       - alert: ChanceryClocksDisagree
         expr: |
-          2 * count by (job) (abs(chancery_clock_skew_seconds) > 30 and chancery_sealed == 0)
-          > count by (job) (chancery_sealed == 0)
-          or min by (job) (abs(chancery_time_seconds - timestamp(chancery_time_seconds)) and chancery_sealed == 0) > 60
+          quantile by (job) (
+            0.5, abs(chancery_time_seconds - timestamp(chancery_time_seconds)) and chancery_sealed == 0
+          ) > 60
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The time of cluster {{ $labels.job }} differs from most nodes' clocks, or from Prometheus's."
+          summary: "The time of cluster {{ $labels.job }} differs from Prometheus's by {{ $value | humanizeDuration }}."
           runbook_url: docs/runbooks/README.md#chanceryclocksdisagree
-      - alert: ChanceryClockJumpUnconfirmed
-        expr: max by (job) (chancery_clock_jump_unconfirmed and chancery_sealed == 0) == 1
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "The time of cluster {{ $labels.job }} has jumped, so scheduled destructions wait for an admin."
-          runbook_url: docs/runbooks/README.md#chanceryclockjumpunconfirmed
   - name: chancery-storage
     rules:
       - alert: ChanceryDiskLow
@@ -106,30 +77,25 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} has only {{ $value | humanize1024 }}B of disk free."
           runbook_url: docs/runbooks/README.md#chancerydisklow
+      # The cluster takes its log back from an abandoned restore after five minutes, which needs no person.
       - alert: ChanceryProtectionStalled
         expr: max by (job) (chancery_protection_stalled and chancery_sealed == 0) == 1
-        for: 2m
+        for: 7m
         labels: {severity: critical}
         annotations:
           summary: "Cluster {{ $labels.job }} cannot protect new keys and revocations."
           runbook_url: docs/runbooks/README.md#chanceryprotectionstalled
-      - alert: ChanceryBackupDestinationFailing
-        expr: chancery_backup_destination_failing == 1 and chancery_sealed == 0
-        for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: "Node {{ $labels.instance }} cannot use the backup destination."
-          runbook_url: docs/runbooks/README.md#chancerybackupdestinationfailing
       # The interval is 0 without a destination, so this also fires then.
-      - alert: ChanceryBackupOld
+      - alert: ChanceryBackupFailing
         expr: |
-          time() - max by (job) (chancery_backup_last_success_timestamp_seconds and chancery_sealed == 0)
+          max by (job) (chancery_backup_destination_failing and chancery_sealed == 0) == 1
+          or time() - max by (job) (chancery_backup_last_success_timestamp_seconds and chancery_sealed == 0)
           > 2 * max by (job) (chancery_backup_interval_seconds)
         for: 15m
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.job }} has no recent scheduled backup."
-          runbook_url: docs/runbooks/README.md#chancerybackupold
+          summary: "Cluster {{ $labels.job }} has no recent backup, or a node cannot use the backup destination."
+          runbook_url: docs/runbooks/README.md#chancerybackupfailing
       - alert: ChanceryCannotSurviveLoss
         expr: max by (job, loss) (chancery_survives) < max by (job, loss) (chancery_survives_planned)
         for: 15m

@@ -91,7 +91,7 @@ pub const JOIN_TOKEN: &[Action] = &[Action::RedeemAgentToken, Action::RedeemNode
 pub const LOCAL_ADMIN: &[Action] = &[Action::Init];
 
 /// Actions allowed to a caller that has proven it can unseal the node.
-pub const SEAL: &[Action] = &[Action::RecoverOperator, Action::RecoverTime];
+pub const SEAL: &[Action] = &[Action::RecoverOperator];
 
 /// Actions that an identity provider may perform on its own users and groups.
 pub const IDENTITY_PROVIDER: &[Action] = &[

@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn every_action_is_in_the_schema_or_a_fixed_table() {
         // A login verifies an ID token or a code instead, a batch of entries is authorized per item, and a restore runs
-        // offline. A sealed node serves the two seal calls, and it cannot read policies.
+        // offline. A sealed node serves the two seal calls, and it cannot read policies. `RecoverTime` is retired.
         let exceptions: &[Action] = &[
             Action::Login,
             Action::LoginWithRole,
@@ -187,6 +187,7 @@ mod tests {
             Action::OpenGeneration,
             Action::Unseal,
             Action::GetSealStatus,
+            Action::RecoverTime,
         ];
         let tables = [
             ACME_ACCOUNT,

@@ -14,8 +14,8 @@ pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespa
     let (keys, entries) = state.key_and_entry_counts(name);
     let (scheduled_destroy_time, destroy_time) = match row.lifecycle {
         rows::NamespaceLifecycle::Active => (None, None),
-        rows::NamespaceLifecycle::DestroyScheduled(scheduled) => (timestamp(scheduled.due), None),
-        rows::NamespaceLifecycle::Destroyed { at, .. } => (None, timestamp(at)),
+        rows::NamespaceLifecycle::DestroyScheduled(scheduled) => (timestamp(scheduled.due.time(state.now())), None),
+        rows::NamespaceLifecycle::Destroyed { at, .. } => (None, timestamp(at.wall)),
     };
     wire::Namespace {
         name: format!("namespaces/{name}"),
@@ -24,7 +24,7 @@ pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespa
         dns_suffixes: row.settings.dns_suffixes.clone(),
         path_prefixes: row.settings.path_prefixes.clone(),
         removed_path_prefixes: row.removed_path_prefixes.keys().cloned().collect(),
-        create_time: timestamp(row.created),
+        create_time: timestamp(row.created.wall),
         etag: etag(state, row.settings_revision.unwrap_or_default()),
         restore_quarantine: state.quarantine(name).map(|quarantine| wire::RestoreQuarantine {
             start_time: timestamp(quarantine.since),

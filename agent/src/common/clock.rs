@@ -9,12 +9,23 @@ use types::{Millis, Time};
 
 use crate::limits::CLOCK_SKEW_MAX;
 
+/// How often the clocks are read again. Timers notice neither a suspend nor a step of a clock.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The value of [`uptime`] when the host booted. It is not zero, so that an earlier time can be expressed.
 const BOOT: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// The cluster's time: the last one that a node sent, carried forward by [`uptime`]. Until then, it is [`wall`].
 #[derive(Default, Debug)]
 pub(crate) struct ClusterClock(Mutex<Option<(Time, Duration)>>);
+
+/// One reading of a [`ClusterClock`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clocks {
+    /// The cluster's time, by which SVIDs are renewed.
+    pub(crate) cluster: Time,
+    /// The host's clock, by which workloads verify them.
+    pub(crate) wall: Time,
+}
 
 /// A time on both of the host's clocks, which can be saved.
 #[derive(Clone, Serialize, Deserialize)]
@@ -26,7 +37,7 @@ pub(crate) struct Moment {
 
 /// Returns the time on the host's wall clock, which may be wrong. Use [`ClusterClock`] for credentials.
 pub(crate) fn wall() -> Time {
-    Time::EPOCH.after(to_millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()))
+    Time::EPOCH.after(Millis::from_std(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()))
 }
 
 /// Returns [`BOOT`] plus the time since the host booted. Unlike `Instant` it includes suspend, and unlike [`wall`] it
@@ -45,55 +56,54 @@ impl ClusterClock {
     /// Restores a clock that showed `time` at `saved`. Returns `None` if it is not known how long ago that was.
     pub(crate) fn restore(time: Time, saved: &Moment) -> Option<Self> {
         let now = Moment::now();
-        Some(Self(Mutex::new(Some((time.after(to_millis(saved.age_at(&now)?)), now.uptime)))))
+        Some(Self(Mutex::new(Some((time.after(Millis::from_std(saved.age_at(&now)?)), now.uptime)))))
     }
 
-    /// Sets the clock to a node's time. Returns `false` instead if that would make it jump, because the message may
-    /// have been delayed.
+    /// Sets the clock to the time in a node's response.
+    pub(crate) fn set(&self, time: Time) {
+        *self.0.lock() = Some((time, uptime()));
+    }
+
+    /// Like [`Self::set`], for a message on a stream. Returns `false` instead if the clock would jump back, because the
+    /// message may have been delayed.
     pub(crate) fn follow(&self, time: Time) -> bool {
-        let mut last = self.0.lock();
-        let is_near = last.is_none_or(|last| carry_forward(last).0.abs_diff(time.0) <= CLOCK_SKEW_MAX.0);
-        if is_near {
-            *last = Some((time, uptime()));
+        let is_current = self.0.lock().is_none_or(|last| carry_forward(last).since(time) <= CLOCK_SKEW_MAX);
+        if is_current {
+            self.set(time);
         }
-        is_near
+        is_current
     }
 
-    /// Returns the time by which SVIDs are renewed and served.
-    pub(crate) fn now(&self) -> Time {
-        let (cluster, wall) = self.read();
+    /// Reads the cluster's time and the wall clock.
+    pub(crate) fn now(&self) -> Clocks {
+        let wall = wall();
+        let cluster = self.0.lock().map_or(wall, carry_forward);
         // The node's time is late by the delay of its message, which a correct wall clock makes up for.
-        if wall.since(cluster) <= CLOCK_SKEW_MAX { cluster.max(wall) } else { cluster }
+        Clocks { cluster: if wall.since(cluster) <= CLOCK_SKEW_MAX { cluster.max(wall) } else { cluster }, wall }
     }
+}
 
-    /// Returns the time by which the credentials of others are checked: the later of the two clocks, because the agent
-    /// cannot tell which one is wrong.
-    pub(crate) fn expiry_time(&self) -> Time {
-        let (cluster, wall) = self.read();
-        cluster.max(wall)
+impl Clocks {
+    /// Returns the time by which credentials expire: the later of the two, because the agent cannot tell which clock
+    /// is wrong.
+    pub(crate) fn expiry_time(self) -> Time {
+        self.cluster.max(self.wall)
     }
 
     /// Returns the wall clock minus the cluster's time, in seconds.
-    pub(crate) fn skew_seconds(&self) -> i64 {
-        let (cluster, wall) = self.read();
-        wall.0.wrapping_sub(cluster.0).cast_signed() / 1_000
+    pub(crate) fn skew_seconds(self) -> i64 {
+        self.wall.0.wrapping_sub(self.cluster.0).cast_signed() / 1_000
     }
 
     /// Describes how the wall clock differs from the cluster's time, if it does by more than [`CLOCK_SKEW_MAX`].
-    pub(crate) fn skew_warning(&self) -> Option<String> {
-        let (cluster, wall) = self.read();
-        (cluster.0.abs_diff(wall.0) > CLOCK_SKEW_MAX.0).then(|| {
+    pub(crate) fn skew_warning(self) -> Option<String> {
+        let Self { cluster, wall } = self;
+        (!cluster.agrees_with(wall)).then(|| {
             format!(
                 "this host's clock shows {wall}, but the cluster's shows {cluster}: synchronize it with NTP, or see \
                  `chancery status` if it is correct"
             )
         })
-    }
-
-    /// Returns the cluster's time and the wall clock.
-    fn read(&self) -> (Time, Time) {
-        let wall = wall();
-        (self.0.lock().map_or(wall, carry_forward), wall)
     }
 }
 
@@ -116,11 +126,7 @@ impl Moment {
 
 /// Returns what a clock shows now that showed `time` at the uptime `then`.
 fn carry_forward((time, then): (Time, Duration)) -> Time {
-    time.after(to_millis(uptime().saturating_sub(then)))
-}
-
-fn to_millis(duration: Duration) -> Millis {
-    Millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+    time.after(Millis::from_std(uptime().saturating_sub(then)))
 }
 
 #[cfg(test)]
@@ -142,15 +148,16 @@ mod tests {
     }
 
     #[test]
-    fn credentials_of_others_expire_by_the_later_clock() {
+    fn credentials_expire_by_the_later_clock() {
         let start = wall();
         let day = Millis::from_days(1);
         for cluster in [start.before(day), start.after(day)] {
             let clock = ClusterClock::default();
             assert!(clock.follow(cluster) && !clock.follow(cluster.before(day)), "a late message should be ignored");
-            assert!((cluster..cluster.after(Millis::from_hours(1))).contains(&clock.now()));
-            assert!(clock.expiry_time() >= cluster.max(start));
-            assert_eq!(clock.skew_seconds() < 0, cluster > start);
+            assert!((cluster..cluster.after(Millis::from_hours(1))).contains(&clock.now().cluster));
+            assert!(clock.now().expiry_time() >= cluster.max(start));
+            assert_eq!(clock.now().skew_seconds() < 0, cluster > start);
+            assert!(clock.follow(cluster.after(day)), "no delay explains a jump forward");
         }
     }
 }

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use chancery_client::Error;
 use chancery_client::workload::WorkloadError;
@@ -16,6 +15,7 @@ use tonic_health::pb::health_client::HealthClient;
 use tonic_health::server::HealthReporter;
 use transport::tls;
 
+use crate::common::clock;
 use crate::manager::view::View;
 
 /// The service name that gRPC health checking uses for the whole server.
@@ -24,7 +24,6 @@ const OVERALL_SERVICE: &str = "";
 const KUBELET_SERVICE: &str = "kubelet";
 /// The service name that reports whether the host's clock agrees with the cluster's.
 const CLOCK_SERVICE: &str = "clock";
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The health that an agent reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,7 +34,7 @@ pub enum HealthStatus {
     RenewalOverdue,
     /// The agent cannot list pods from the kubelet, so new pods get no identity.
     KubeletUnavailable,
-    /// The host's clock differs from the cluster's, so workloads may reject valid SVIDs.
+    /// The host's clock differs from the cluster's, so workloads may get no SVIDs, or reject them.
     ClockSkewed,
     /// The agent is not serving workloads because it has not reached the cluster yet.
     NotReady,
@@ -100,7 +99,7 @@ pub(crate) async fn report_health(
     loop {
         let health = {
             let view = view.borrow_and_update();
-            let skew = view.snapshot.as_ref().and_then(|snapshot| snapshot.clock().skew_warning());
+            let skew = view.snapshot.as_ref().and_then(|snapshot| snapshot.clock().now().skew_warning());
             match (&skew, reported.is_clock_skewed) {
                 (Some(warning), false) => tracing::error!("{warning}"),
                 (None, true) => tracing::info!("this host's clock agrees with the cluster's again"),
@@ -122,7 +121,7 @@ pub(crate) async fn report_health(
         }
         tokio::select! {
             Ok(()) = kubelet.changed() => {}
-            () = tokio::time::sleep(CLOCK_CHECK_INTERVAL) => {}
+            () = tokio::time::sleep(clock::CHECK_INTERVAL) => {}
             changed = view.changed() => {
                 if changed.is_err() {
                     return;

@@ -123,7 +123,7 @@ impl Collector for Metrics {
         let help = "The host's clock minus the cluster's time.";
         let mut metric = encoder.encode_descriptor("clock_skew_seconds", help, None, MetricType::Gauge)?;
         if let Some(snapshot) = snapshot {
-            metric.encode_gauge(&snapshot.clock().skew_seconds())?;
+            metric.encode_gauge(&snapshot.clock().now().skew_seconds())?;
         }
         let mut metric = encoder.encode_descriptor("svids", "X.509-SVIDs by state.", None, MetricType::Gauge)?;
         for (state, count) in [("ready", ready), ("pending", pending), ("replacing", replacing), ("failed", failed)] {

@@ -107,7 +107,7 @@ impl ResponseBuilder for Subscription {
             let id = entry_match.identity.spiffe_id.to_string();
             let names = [Some(id.as_str()), (index == 0).then_some(DEFAULT_SVID)];
             for name in names.into_iter().flatten().filter(|name| self.names.contains(name)) {
-                match view.svid_status(&entry_match.workload) {
+                match view.deliverable(&entry_match.workload) {
                     _ if has(&secrets, name) => {}
                     SvidStatus::Pending => return Ok(BuildResult::Pending),
                     SvidStatus::Failed(error) => failure = Some(error),
@@ -118,7 +118,7 @@ impl ResponseBuilder for Subscription {
             }
         }
         for (name, workload) in self.profile_secrets(matched) {
-            match view.svid_status(&workload) {
+            match view.deliverable(&workload) {
                 SvidStatus::Pending => return Ok(BuildResult::Pending),
                 SvidStatus::Failed(error) => failure = Some(error),
                 SvidStatus::Ready(certificate) | SvidStatus::Replacing(certificate) => {

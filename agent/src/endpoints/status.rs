@@ -15,7 +15,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) fn upstream_status(error: &UpstreamError) -> Status {
     match error {
         UpstreamError::Refused(_) => Status::permission_denied(format!("no identity issued: {error}")),
-        UpstreamError::Unavailable(_) | UpstreamError::InvalidResponse(_) => retry_later(error.to_string()),
+        UpstreamError::Unavailable(_)
+        | UpstreamError::InvalidResponse(_)
+        | UpstreamError::EnrollmentExpired(_)
+        | UpstreamError::ClocksDisagree => retry_later(error.to_string()),
         UpstreamError::RateLimited(refusal) => rate_limited(refusal),
     }
 }

@@ -129,6 +129,10 @@ impl<'a> StoredState<'a> {
             spec: serde_json::to_string(&entry.spec).unwrap_or_default(),
         };
         let trust_policy = snapshot.trust_policy();
+        let ready = view.svids.iter().filter_map(|(workload, status)| match status {
+            SvidStatus::Ready(svid) => Some((workload, svid)),
+            _ => None,
+        });
         Self {
             entries: snapshot.registrations().iter().map(entry).collect(),
             bundle: StoredBundle::from_bundle(snapshot.trust().own()),
@@ -142,15 +146,14 @@ impl<'a> StoredState<'a> {
                 .collect(),
             unparsed_revocations: Cow::Borrowed(&trust_policy.unparsed_revocations),
             node_selectors: Cow::Borrowed(snapshot.node_selectors()),
-            svids: view
-                .svids
-                .iter()
-                .filter_map(|(workload, svid)| StoredSvid::from_status(workload, svid, snapshot))
+            svids: ready
+                .chain(&view.withheld)
+                .filter_map(|(workload, svid)| StoredSvid::from_svid(workload, svid, snapshot))
                 .collect(),
             path_prefixes: Cow::Borrowed(trust_policy.revocations.path_prefixes()),
             external: StoredBundle::from_bundle(snapshot.trust().external()),
             lasting_root: snapshot.trust().lasting_root().map(<[u8]>::to_vec),
-            saved: (snapshot.clock().now(), Moment::now()),
+            saved: (snapshot.clock().now().cluster, Moment::now()),
         }
     }
 
@@ -199,9 +202,8 @@ impl<'a> StoredBundle<'a> {
 }
 
 impl<'a> StoredSvid<'a> {
-    /// Returns `None` unless the SVID is ready and matches the current content of its registration entry.
-    fn from_status(workload: &'a Workload, status: &'a SvidStatus, snapshot: &Snapshot) -> Option<Self> {
-        let SvidStatus::Ready(svid) = status else { return None };
+    /// Returns `None` unless the SVID matches the current content of its registration entry.
+    fn from_svid(workload: &'a Workload, svid: &'a Svid, snapshot: &Snapshot) -> Option<Self> {
         snapshot.identity(workload).filter(|identity| identity == svid.identity())?;
         Some(Self {
             entry: Cow::Borrowed(&workload.entry),
@@ -260,11 +262,11 @@ mod tests {
         let bundle = Bundle::from_authorities(TrustDomain::parse("td").expect("valid name"), 1, []);
         let snapshot = Snapshot::new(Vec::new(), Arc::new(Trust::new(bundle.clone(), bundle)));
         let view = View::default();
-        let later = snapshot.clock().now().after(Millis::from_days(1));
+        let later = snapshot.clock().now().cluster.after(Millis::from_days(1));
         let restored_time = |moment: Moment| {
             let stored = StoredState { saved: (later, moment), ..StoredState::from_view(&snapshot, &view) };
             cache.save(CacheFile::State, &encode(&stored).expect("encodes")).expect("writes");
-            load(&cache).map(|cached| cached.snapshot.clock().now())
+            load(&cache).map(|cached| cached.snapshot.clock().now().cluster)
         };
         assert!(restored_time(Moment { wall: later, ..Moment::now() }) >= Some(later));
         assert_eq!(restored_time(Moment { wall: later, boot_id: Some("earlier".to_owned()), ..Moment::now() }), None);

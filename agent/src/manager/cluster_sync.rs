@@ -6,9 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::StreamExt;
 use tokio::sync::{mpsc, watch};
+use types::Time;
 
 use crate::common::backoff::Backoff;
 use crate::common::cache_file::Cache;
+use crate::common::clock;
+use crate::limits::CLOCK_SKEW_MAX;
 use crate::manager::subscribers::Subscribers;
 use crate::manager::svid_manager::ClusterEvent;
 use crate::manager::view::{SvidStatus, View};
@@ -24,22 +27,37 @@ pub(crate) async fn watch_cluster<U: Upstream>(
 ) {
     let mut backoff = Backoff::default();
     loop {
-        let result = watch_once(&*upstream, &events, &mut backoff, cache.as_deref(), &is_connected).await;
+        let result = tokio::select! {
+            result = watch_once(&*upstream, &events, &mut backoff, cache.as_deref(), &is_connected) => result,
+            // After a pause of this host, the cluster's time is out of date. A new stream starts with it.
+            () = wait_for_step(clock::wall) => Ok(()),
+        };
         is_connected.store(false, Ordering::Relaxed);
-        match result {
-            Ok(()) if events.is_closed() => return,
+        if events.is_closed() {
+            return;
+        }
+        match &result {
             Ok(()) => tracing::info!("the watch stream has ended; reconnecting"),
-            Err(error) => {
-                tracing::warn!(%error, "the cluster watch failed; retrying");
-                if matches!(error, UpstreamError::Refused(_)) {
-                    cache.iter().for_each(|cache| cache.invalidate());
-                    if events.send(ClusterEvent::Refused).await.is_err() {
-                        return;
-                    }
-                }
+            Err(error) => tracing::warn!(%error, "the cluster watch failed; retrying"),
+        }
+        match result {
+            Err(UpstreamError::Refused(_)) => {
+                cache.iter().for_each(|cache| cache.invalidate());
+                drop(events.send(ClusterEvent::Refused).await);
             }
+            Err(UpstreamError::EnrollmentExpired(now)) => drop(events.send(ClusterEvent::Time(now)).await),
+            _ => {}
         }
         backoff.wait().await;
+    }
+}
+
+/// Returns once `wall` has been set by more than [`CLOCK_SKEW_MAX`].
+async fn wait_for_step(wall: impl Fn() -> Time) {
+    let offset = || i128::from(wall().0) - i128::from(clock::steady().0);
+    let first = offset();
+    while offset().abs_diff(first) <= u128::from(CLOCK_SKEW_MAX.0) {
+        tokio::time::sleep(clock::CHECK_INTERVAL).await;
     }
 }
 
@@ -120,4 +138,21 @@ pub(crate) async fn acknowledge_bundles<U: Upstream>(
 fn is_urgent(view: &View) -> bool {
     view.snapshot.as_ref().is_some_and(|snapshot| !snapshot.trust().tainted().roots.is_empty())
         || view.svids.values().any(|status| matches!(status, SvidStatus::Pending | SvidStatus::Failed(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn step_of_the_wall_clock_is_noticed_in_either_direction() {
+        for (step, is_noticed) in [(10_000, false), (7_200_000, true), (-7_200_000, true)] {
+            let offset = Cell::new(0);
+            let wall = || Time(clock::steady().0.saturating_add_signed(offset.replace(step)));
+            let result = tokio::time::timeout(clock::CHECK_INTERVAL * 2, wait_for_step(wall)).await;
+            assert_eq!(result.is_ok(), is_noticed, "{step}");
+        }
+    }
 }

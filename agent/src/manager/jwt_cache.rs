@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use types::{Refusal, SpiffeId, Time};
 
 use crate::common::cache_file::{Cache, CacheFile};
+use crate::common::clock::Clocks;
 use crate::limits::SVID_BACKDATE;
 use crate::manager::cached_state::WRITE_BACKOFF_FACTOR;
 use crate::manager::jwt_store::JwtStore;
@@ -68,16 +69,32 @@ impl<U: Upstream> JwtSvidCache<U> {
     ) -> Result<IssuedJwt, UpstreamError> {
         let trust = snapshot.trust();
         let bundle = snapshot.trust().own();
-        let now = || snapshot.clock().now();
-        let cached = self.cached.lock().get(workload, audience, now());
-        // The entry's lifetime may have been shortened since.
-        let cached = cached.filter(|(token, _)| token.expires <= now().after(*jwt_svid_ttl).after(SVID_BACKDATE));
-        let verify = |token: &IssuedJwt, bundle: &Bundle| verify_token(token, spiffe_id, audience, bundle, snapshot);
+        let Clocks { cluster, wall } = snapshot.clock().now();
+        // This also rules out a token from before the entry's lifetime was shortened.
+        let is_valid_at = |token: &IssuedJwt, time: Time| {
+            time < token.expires && token.expires <= time.after(*jwt_svid_ttl).after(SVID_BACKDATE)
+        };
+        let is_unexpired = |token: &IssuedJwt| snapshot.clock().now().expiry_time() < token.expires;
+        let verify = |token: &IssuedJwt, bundle: &Bundle| {
+            let is_good = is_valid_at(token, wall) && !is_valid_at(token, cluster);
+            let now = if is_good { wall } else { snapshot.clock().now().cluster };
+            verify_token(token, spiffe_id, audience, bundle, snapshot, now)
+        };
         let is_tainted = |token: &IssuedJwt| verify(token, trust.tainted()).is_ok();
         let is_reusable = !snapshot.trust_policy().has_unparsed_revocation(spiffe_id);
-        let cached = cached.filter(|(token, _)| is_reusable && verify(token, bundle).is_ok() && !is_tainted(token));
-        if let Some((token, _)) = cached.as_ref().filter(|(_, renew_at)| now() < *renew_at) {
-            return Ok(token.clone());
+        let cached = self.cached.lock().get(workload, audience, cluster.min(wall)).filter(|(token, _)| {
+            let is_valid = is_unexpired(token) && (is_valid_at(token, cluster) || is_valid_at(token, wall));
+            is_valid && is_reusable && verify(token, bundle).is_ok() && !is_tainted(token)
+        });
+        let is_new_expired = wall >= cluster.after(*jwt_svid_ttl);
+        let is_new_early = cluster > wall.after(SVID_BACKDATE);
+        match &cached {
+            Some((token, renew_at)) if cluster < *renew_at && is_valid_at(token, cluster) => return Ok(token.clone()),
+            Some((token, _)) if is_new_expired || (is_new_early && is_valid_at(token, wall)) => {
+                return Ok(token.clone());
+            }
+            None if is_new_expired => return Err(UpstreamError::ClocksDisagree),
+            _ => {}
         }
         let issued = match admit() {
             Ok(()) => self.upstream.issue_jwt(workload, audience).await,
@@ -85,7 +102,7 @@ impl<U: Upstream> JwtSvidCache<U> {
         };
         let issued = match (issued, cached) {
             (Err(UpstreamError::Unavailable(_) | UpstreamError::RateLimited(_)), Some((token, _)))
-                if now() < token.expires =>
+                if is_unexpired(&token) =>
             {
                 return Ok(token);
             }
@@ -95,7 +112,10 @@ impl<U: Upstream> JwtSvidCache<U> {
         if is_tainted(&issued) {
             return Err(UpstreamError::Unavailable("the signing authority is tainted".to_owned()));
         }
-        let now = now();
+        if !is_unexpired(&issued) {
+            return Err(UpstreamError::ClocksDisagree);
+        }
+        let now = snapshot.clock().now().cluster;
         let renew_at = Time(now.0.saturating_add(issued.expires.since(now).0 / 2));
         self.cached.lock().insert(workload, audience, (issued.clone(), renew_at));
         self.added.notify_one();
@@ -111,9 +131,9 @@ fn verify_token(
     audience: &[String],
     bundle: &Bundle,
     snapshot: &Snapshot,
+    now: Time,
 ) -> Result<(), UpstreamError> {
     let revocations = &snapshot.trust_policy().revocations;
-    let now = snapshot.clock().now();
     let unusable = |reason: String| UpstreamError::InvalidResponse(format!("JWT-SVID verification failed: {reason}"));
     for recipient in audience {
         let verified =

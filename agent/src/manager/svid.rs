@@ -24,6 +24,7 @@ pub(crate) struct Svid {
     /// Unencrypted PKCS#8 DER, as the Workload API requires.
     key: SecretBytes,
     serial: Option<Serial>,
+    starts: Time,
     renew_at: Time,
     expires: Time,
     /// Set if this is not an SVID, but a certificate from a profile.
@@ -75,11 +76,13 @@ impl SvidRequest {
             return Err(unusable("the certificate is for another key than the one requested".to_owned()));
         }
         // A wrong expiry time in the response must not postpone renewal.
-        let expires = issued.expires.min(ca::keys::validity(leaf).map_err(|fault| unusable(fault.to_string()))?.end);
+        let validity = ca::keys::validity(leaf).map_err(|fault| unusable(fault.to_string()))?;
+        let expires = issued.expires.min(validity.end);
         Ok(Svid {
             identity: self.identity,
             key: self.signer.to_pkcs8(),
             serial: Serial::from_certificate(leaf),
+            starts: validity.start,
             renew_at: renewal_time(now, expires, jitter),
             expires,
             chain: issued.chain,
@@ -92,7 +95,8 @@ impl Svid {
     /// Rebuilds an SVID from its cached parts.
     pub(crate) fn from_cached(identity: Identity, issued: IssuedCertificate, key: SecretBytes, renew_at: Time) -> Self {
         let serial = issued.chain.first().and_then(|leaf| Serial::from_certificate(leaf));
-        Self { identity, chain: issued.chain, key, serial, renew_at, expires: issued.expires, profile: None }
+        let starts = issued.chain.first().and_then(|leaf| ca::keys::validity(leaf).ok()).unwrap_or_default().start;
+        Self { identity, chain: issued.chain, key, serial, starts, renew_at, expires: issued.expires, profile: None }
     }
 
     /// Sets the details of a certificate from a profile.
@@ -161,6 +165,18 @@ impl Svid {
         self.renew_at
     }
 
+    /// Returns whether `time` is within the validity period. A profile need not backdate, so its certificates get the
+    /// same allowance here for a node whose clock is slightly ahead.
+    pub(crate) fn is_valid_at(&self, time: Time) -> bool {
+        let allowance = if self.profile.is_some() { SVID_BACKDATE } else { Millis::ZERO };
+        (self.starts.before(allowance)..self.expires).contains(&time)
+    }
+
+    /// Returns `now`, or else a time at which the SVID is valid, to check it for faults that no clock can cause.
+    pub(crate) fn valid_time(&self, now: Time) -> Time {
+        if self.is_valid_at(now) { now } else { self.expires.before(Millis::from_secs(1)) }
+    }
+
     /// Returns the expiry time.
     pub(crate) fn expires(&self) -> Time {
         self.expires
@@ -203,9 +219,7 @@ impl<'a> SvidValidator<'a> {
     /// valid now, and the SVID that requested it must not be revoked.
     pub(crate) fn check(&self, svid: &Svid, now: Time) -> Result<(), UpstreamError> {
         let serial = if let Some(profile) = svid.profile() {
-            // A profile need not backdate, and the node's clock may be slightly ahead.
-            let validity = svid.chain().first().and_then(|leaf| ca::keys::validity(leaf).ok());
-            if !validity.is_some_and(|validity| (validity.start.before(SVID_BACKDATE)..validity.end).contains(&now)) {
+            if !svid.is_valid_at(now) {
                 return Err(UpstreamError::InvalidResponse("the certificate is not valid now".to_owned()));
             }
             profile.svid_serial.as_ref()

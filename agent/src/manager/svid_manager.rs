@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use types::{Millis, Time};
 
-use crate::common::clock;
+use crate::common::clock::{self, Clocks, ClusterClock};
 use crate::limits::{ISSUANCES_MAX, SHARED_AGENT_SVID_BYTES_MAX};
 use crate::manager::cached_state::CachedState;
 use crate::manager::profile::{Refresh, Response, apply_status};
@@ -22,9 +22,6 @@ use crate::manager::svid::{SvidRequest, SvidValidator};
 use crate::manager::svid_slot::SvidSlot;
 use crate::manager::view::{SvidStatus, View, has_too_many_profiles};
 use crate::upstream::{Snapshot, Upstream, UpstreamError, Workload};
-
-/// Maximum time between clock checks. Timers do not run while the host is suspended.
-const SLEEP_MAX: Millis = Millis::from_secs(15);
 
 /// Multiplied by the number of workloads, this gives the minimum interval between published views. Every stream
 /// inspects every view, so a host with more workloads publishes less often.
@@ -45,6 +42,8 @@ pub(crate) enum ClusterEvent {
     Snapshot(Snapshot),
     /// The cluster no longer recognizes this agent, or has banned it.
     Refused,
+    /// The cluster has sent its time with a refusal that wrong clocks can cause.
+    Time(Time),
 }
 
 /// The result of one issuance task.
@@ -104,7 +103,7 @@ impl<U: Upstream> SvidManager<U> {
         let fallback_timer = tokio::time::sleep(CACHE_FALLBACK_TIMEOUT);
         tokio::pin!(fallback_timer);
         loop {
-            let sleep_for = self.next_wakeup_delay(self.now());
+            let sleep_for = self.next_wakeup_delay(self.now().cluster);
             tokio::select! {
                 event = self.events.recv() => match event {
                     Some(ClusterEvent::Snapshot(snapshot)) => {
@@ -112,11 +111,15 @@ impl<U: Upstream> SvidManager<U> {
                         self.apply_snapshot(snapshot);
                     }
                     Some(ClusterEvent::Refused) => self.discard_cached_state(),
+                    Some(ClusterEvent::Time(time)) => {
+                        let cached = self.cached.iter().map(|cached| &cached.snapshot);
+                        cached.chain(self.snapshot.as_deref()).for_each(|snapshot| snapshot.clock().set(time));
+                    }
                     None => return,
                 },
                 () = &mut fallback_timer, if self.cached.is_some() => self.fall_back_to_cache(),
                 workloads = self.svid_requests.recv() => match workloads {
-                    Some(workloads) => self.request_svids(workloads, self.now()),
+                    Some(workloads) => self.request_svids(workloads, self.now().cluster),
                     None => return,
                 },
                 Some(outcome) = self.issuances.join_next() => self.finish_issuance(outcome, self.now()),
@@ -124,7 +127,7 @@ impl<U: Upstream> SvidManager<U> {
             }
             // Drain the queues first, because each reconciliation scans all workloads.
             while let Ok(workloads) = self.svid_requests.try_recv() {
-                self.request_svids(workloads, self.now());
+                self.request_svids(workloads, self.now().cluster);
             }
             while let Some(outcome) = self.issuances.try_join_next() {
                 self.finish_issuance(outcome, self.now());
@@ -133,8 +136,8 @@ impl<U: Upstream> SvidManager<U> {
         }
     }
 
-    fn now(&self) -> Time {
-        self.snapshot.as_ref().map_or_else(clock::wall, |snapshot| snapshot.clock().now())
+    fn now(&self) -> Clocks {
+        self.snapshot.as_ref().map_or_else(|| ClusterClock::default().now(), |snapshot| snapshot.clock().now())
     }
 
     /// Serves the cached state until the cluster responds.
@@ -159,7 +162,7 @@ impl<U: Upstream> SvidManager<U> {
         let now = snapshot.clock().now();
         for (workload, svid) in self.cached.take().into_iter().flat_map(|cached| cached.svids) {
             if snapshot.identity(&workload).is_some()
-                && SvidValidator::for_snapshot(&snapshot).check(&svid, now).is_ok()
+                && SvidValidator::for_snapshot(&snapshot).check(&svid, svid.valid_time(now.cluster)).is_ok()
             {
                 self.slots.insert(workload, SvidSlot::from_cached(svid));
             }
@@ -244,10 +247,11 @@ impl<U: Upstream> SvidManager<U> {
 
     /// Returns the status of the SVID that requests the workload's certificates from profiles.
     fn own_svid(&self, workload: &Workload) -> Option<SvidStatus> {
-        self.slots.get(&workload.with_profile(None)).map(SvidSlot::status)
+        self.slots.get(&workload.with_profile(None)).map(|slot| slot.status(self.now()))
     }
 
-    fn finish_issuance(&mut self, outcome: Result<IssuanceResult, tokio::task::JoinError>, now: Time) {
+    fn finish_issuance(&mut self, outcome: Result<IssuanceResult, tokio::task::JoinError>, clocks: Clocks) {
+        let now = clocks.cluster;
         let outcome = match outcome {
             Ok(outcome) => outcome,
             Err(error) => {
@@ -283,7 +287,7 @@ impl<U: Upstream> SvidManager<U> {
             (Ok(_), _) => {}
         }
         let is_new_svid = result.is_ok() && workload.profile.is_none();
-        slot.finish_issuance(&identity, result, SvidValidator::for_snapshot(snapshot), now);
+        slot.finish_issuance(&identity, result, SvidValidator::for_snapshot(snapshot), clocks);
         if is_new_svid {
             // Its certificates from profiles follow it in the map, and may have failed for lack of an SVID.
             let own = self.slots.range_mut(&workload..).take_while(|(other, _)| other.with_profile(None) == workload);
@@ -292,8 +296,9 @@ impl<U: Upstream> SvidManager<U> {
     }
 
     /// Drops expired and unused SVIDs, starts the issuances that are due, and publishes the result.
-    fn reconcile(&mut self, now: Time) {
-        self.slots.retain(|_, slot| slot.tick(now));
+    fn reconcile(&mut self, clocks: Clocks) {
+        let now = clocks.cluster;
+        self.slots.retain(|_, slot| slot.tick(clocks));
         self.count_bytes();
         for workload in self.next_issuances(now) {
             let Some(slot) = self.slots.get_mut(&workload) else { continue };
@@ -314,7 +319,7 @@ impl<U: Upstream> SvidManager<U> {
                 IssuanceResult { workload, identity, result }
             });
         }
-        self.publish(now);
+        self.publish(clocks);
     }
 
     /// Returns the time remaining until the next view may be published.
@@ -323,13 +328,17 @@ impl<U: Upstream> SvidManager<U> {
         PUBLISH_INTERVAL_PER_WORKLOAD.saturating_mul(workloads).saturating_sub(self.last_published.elapsed())
     }
 
-    fn publish(&mut self, now: Time) {
+    fn publish(&mut self, clocks: Clocks) {
         self.publish_pending = !self.publish_delay().is_zero();
         if self.publish_pending {
             return;
         }
-        let certificates = self.slots.iter().map(|(workload, slot)| (workload.clone(), slot.status())).collect();
-        let overdue = self.slots.iter().filter(|(_, slot)| slot.is_overdue(now)).map(|(workload, _)| workload);
+        let svids = self.slots.iter().map(|(workload, slot)| (workload.clone(), slot.status(clocks))).collect();
+        let withheld =
+            self.slots.iter().filter_map(|(workload, slot)| Some((workload.clone(), slot.withheld(clocks)?)));
+        let withheld = withheld.collect();
+        let overdue =
+            self.slots.iter().filter(|(_, slot)| slot.is_overdue(clocks.cluster)).map(|(workload, _)| workload);
         let is_renewal_overdue = overdue.clone().any(|workload| workload.profile.is_none());
         let overdue_certificates = overdue.filter(|workload| workload.profile.is_some()).count();
         let full = self.namespace_bytes.iter().filter(|(_, bytes)| **bytes >= SHARED_AGENT_SVID_BYTES_MAX);
@@ -338,7 +347,7 @@ impl<U: Upstream> SvidManager<U> {
             tracing::warn!(namespace, "a namespace reached its memory limit, and gets no more certificates");
         }
         let snapshot = self.snapshot.clone();
-        let next = View { snapshot, svids: certificates, is_renewal_overdue, overdue_certificates, full_namespaces };
+        let next = View { snapshot, svids, withheld, is_renewal_overdue, overdue_certificates, full_namespaces };
         if !self.view.borrow().is_same(&next) {
             self.view.send_replace(Arc::new(next));
             self.last_published = Instant::now();
@@ -349,7 +358,7 @@ impl<U: Upstream> SvidManager<U> {
         let next = self.slots.values().filter_map(|slot| slot.next_deadline(now)).min().unwrap_or(Time::NEVER);
         // The minimum sleep avoids a busy loop when an SVID is due for issuance but the limit on concurrent issuances
         // is reached.
-        let duration = next.since(now).clamp(Millis(20), SLEEP_MAX).to_std();
+        let duration = next.since(now).max(Millis(20)).to_std().min(clock::CHECK_INTERVAL);
         if self.publish_pending { duration.min(self.publish_delay()) } else { duration }
     }
 }
@@ -445,7 +454,7 @@ mod tests {
         for (namespace, count) in [("evil", 10_000), ("pay", 1)] {
             manager.request_svids((0..count).map(|number| workload(namespace, number)).collect(), Time(0));
             tokio::time::advance(Duration::from_secs(1)).await;
-            manager.reconcile(Time(0));
+            manager.reconcile(Clocks { cluster: Time(0), wall: Time(0) });
         }
         assert!(manager.slots[&workload("pay", 0)].is_in_flight());
         assert!(manager.slots.len() <= SHARED_AGENT_SVID_BYTES_MAX / 2_048, "{}", manager.slots.len());

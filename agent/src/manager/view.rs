@@ -39,6 +39,8 @@ pub(crate) struct View {
     pub(crate) snapshot: Option<Arc<Snapshot>>,
     /// The SVID status of each workload. Workloads that no process has requested are absent.
     pub(crate) svids: BTreeMap<Workload, SvidStatus>,
+    /// The SVIDs that only one of the clocks shows as expired. They are kept for the cache file.
+    pub(crate) withheld: BTreeMap<Workload, Arc<Svid>>,
     /// Whether any SVID's renewal is overdue. This is set before the SVID expires, so that an operator can react.
     pub(crate) is_renewal_overdue: bool,
     /// How many certificates from profiles are overdue. A tenant can cause that, so the agent's health ignores it.
@@ -69,6 +71,18 @@ impl View {
             None if is_limited() && self.full_namespaces.contains(workload.namespace()) => &NO_ROOM,
             None if has_too_many_profiles(&self.svids, workload) => &TOO_MANY_PROFILES,
             None => &SvidStatus::Pending,
+        }
+    }
+
+    /// Like [`Self::svid_status`], but never returns an SVID that has expired since the view was published. After a
+    /// pause of the host, a call can come before the next view.
+    pub(crate) fn deliverable(&self, workload: &Workload) -> &SvidStatus {
+        let now = self.snapshot.as_ref().map(|snapshot| snapshot.clock().now().expiry_time());
+        match self.svid_status(workload) {
+            SvidStatus::Ready(svid) | SvidStatus::Replacing(svid) if now >= Some(svid.expires()) => {
+                &SvidStatus::Pending
+            }
+            status => status,
         }
     }
 
@@ -177,6 +191,28 @@ mod tests {
 
     fn failed() -> SvidStatus {
         SvidStatus::Failed(Arc::new(UpstreamError::Unavailable("away".to_owned())))
+    }
+
+    #[test]
+    fn svid_that_expired_after_the_view_was_published_is_not_delivered() {
+        let trust_domain = TrustDomain::parse("td").expect("valid name");
+        let id = trust_domain.workload("/ns/a/b").expect("valid SPIFFE ID");
+        let spec = ca::EntrySpec::new(&id, ca::Parent::AnyAgent, [ca::Selector::UnixUid(1).into()]);
+        let bundle = Bundle::from_authorities(trust_domain, 1, []);
+        let hour = types::Millis::from_hours(1);
+        let now = crate::common::clock::wall();
+        for (cluster, expires, is_delivered) in
+            [(now, now.after(hour), true), (now.before(hour), now, false), (now.after(hour), now.after(hour), false)]
+        {
+            let snapshot = Snapshot::new(Vec::new(), Arc::new(Trust::new(bundle.clone(), bundle.clone())));
+            snapshot.clock().set(cluster);
+            let identity = spec.identity(&TemplateValues::default()).expect("has no variables");
+            let issued = crate::upstream::IssuedCertificate { chain: Vec::new(), expires };
+            let svid = Svid::from_cached(identity, issued, crypto::SecretBytes::from_vec(Vec::new()), expires);
+            let svids = BTreeMap::from([(workload("a"), SvidStatus::Ready(Arc::new(svid)))]);
+            let view = View { snapshot: Some(Arc::new(snapshot)), svids, ..View::default() };
+            assert_eq!(matches!(view.deliverable(&workload("a")), SvidStatus::Ready(_)), is_delivered);
+        }
     }
 
     #[tokio::test]

@@ -15,7 +15,7 @@ use proto::ca::v1::{
 };
 use transport::tls::Identity;
 use transport::trust::TrustError;
-use types::{Millis, Posture, Reason};
+use types::{Cause, Millis, Posture, Reason};
 
 use crate::limits::MESH_HEARTBEAT_TIMEOUT;
 use crate::upstream::enroll::Enrollment;
@@ -152,7 +152,13 @@ impl Upstream for GrpcUpstream {
             if self.enrollment.identity().spki() != key {
                 *self.client.lock() = self.enrollment.client();
             }
-            result.map_err(|reason| UpstreamError::Refused(format!("{error}; re-enrollment failed: {reason}")))?;
+            result.map_err(|reason| match to_upstream_error(error) {
+                expired @ UpstreamError::EnrollmentExpired(_) => {
+                    tracing::warn!(%reason, "re-enrollment failed");
+                    expired
+                }
+                _ => UpstreamError::Refused(format!("{error}; re-enrollment failed: {reason}")),
+            })?;
             tracing::info!(
                 agent = self.enrollment.name(),
                 "enrolled again because the cluster no longer recognized this agent"
@@ -298,6 +304,9 @@ fn to_upstream_error(error: &Error) -> UpstreamError {
         && refusal.reason == Reason::RateLimited
     {
         return UpstreamError::RateLimited(refusal.clone());
+    }
+    if let Some(Cause::AgentExpired(now)) = error.cause() {
+        return UpstreamError::EnrollmentExpired(now);
     }
     match error.reason() {
         Some(

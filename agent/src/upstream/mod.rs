@@ -100,6 +100,12 @@ pub enum UpstreamError {
     /// The response is invalid, which indicates a bug in the cluster or the agent.
     #[error("invalid response from the cluster: {0}")]
     InvalidResponse(String),
+    /// The agent's enrollment has expired by this time of the cluster. That ends by itself if the time is wrong.
+    #[error("this agent's enrollment has expired by the cluster's clocks, which show {0}")]
+    EnrollmentExpired(Time),
+    /// The only SVID that the agent could hand out has expired by one of the two clocks.
+    #[error("this host's clock differs from the cluster's, so no SVID is valid by both: correct the wrong clock")]
+    ClocksDisagree,
 }
 
 /// A stream of snapshots. An error ends the stream, and the agent then starts a new watch.

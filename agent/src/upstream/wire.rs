@@ -50,12 +50,12 @@ impl SnapshotBuilder {
     ///
     /// # Errors
     /// Fails if the bundle is missing or invalid, because nothing can be served without it. Also fails if the
-    /// cluster's time has jumped: a new stream confirms that, and its snapshot has every SVID checked again.
+    /// cluster's time has jumped back, which only a new stream can tell from a delay.
     pub(crate) fn apply(&mut self, message: WatchResponse) -> Result<Option<Snapshot>, UpstreamError> {
         if let Some(time) = message.current_time.and_then(|time| to_time(time.seconds, time.nanos))
             && !self.clock.follow(time)
         {
-            return Err(UpstreamError::Unavailable(format!("its time has jumped to {time}")));
+            return Err(UpstreamError::Unavailable(format!("its time has jumped back to {time}")));
         }
         let revision = message.revision;
         let current_time = message.current_time;
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn time_alone_is_no_snapshot_and_a_jump_ends_the_stream() {
+    fn time_alone_is_no_snapshot_and_a_jump_back_ends_the_stream() {
         let mut builder = SnapshotBuilder::default();
         let time = |seconds| Some(Timestamp { seconds, nanos: 0 });
         let first = WatchResponse { current_time: time(9_000), ..full_snapshot(Vec::new()) };
@@ -330,7 +330,7 @@ mod tests {
         let update = |seconds| WatchResponse { current_time: time(seconds), incremental: true, ..Default::default() };
         assert_eq!(names(&mut builder, update(9_020)), None);
         assert!(builder.apply(update(1_000)).is_err());
-        assert!((9_020..12_000).contains(&snapshot.clock().now().as_unix_seconds()));
+        assert!((9_020..12_000).contains(&snapshot.clock().now().cluster.as_unix_seconds()));
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub struct Receipt {
 pub enum DestinationCopies {
     /// The node could not read the destination, or has found no backup there yet.
     Unknown,
-    /// Retention is due to delete them by this cluster time.
+    /// Retention is due to delete them by this time.
     Due(Time),
     /// No date can be given: retention fails or is late, or the key may be in an object that only an admin deletes.
     Held,

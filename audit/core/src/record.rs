@@ -31,7 +31,7 @@ pub enum Outcome {
 /// An audited call that has not been appended to a log yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event {
-    /// The time of the call: cluster time in the cluster log, the node's clock in a node's log.
+    /// The time of the call: the wall time that the cluster or the node had, which may have been wrong.
     pub at: Time,
     /// The caller.
     pub principal: Principal,

@@ -154,17 +154,10 @@ impl AuditStore {
         .await
     }
 
-    /// Returns at most `count` of the oldest closed segments of `log`, up to the first one that `is_allowed` rejects.
+    /// Returns at most `count` of the oldest closed segments of `log` that end at or before index `until`.
     ///
-    /// A segment that cannot be read, or that is dated in the future because a clock was wrong, would block pruning.
-    /// It is therefore skipped, and pruned together with the next segment that is allowed.
-    pub async fn oldest_segments(
-        &self,
-        log: LogName,
-        count: usize,
-        now: Time,
-        is_allowed: impl Fn(&SegmentInfo) -> bool + Send + 'static,
-    ) -> Result<Vec<SegmentInfo>, ReadError> {
+    /// A segment that cannot be read would block pruning. It is therefore skipped, and pruned together with the next.
+    pub async fn oldest_segments(&self, log: LogName, count: usize, until: u64) -> Result<Vec<SegmentInfo>, ReadError> {
         self.run_blocking(move |shared| {
             let log = shared.log(log)?;
             let mut found = Vec::new();
@@ -173,15 +166,13 @@ impl AuditStore {
             for segment in log.files.closed_segments() {
                 bytes += segment.len();
                 let end = segment.range().end;
-                let Some(last_record) = record_time(&log.files, end.saturating_sub(1)) else { continue };
-                let Ok(frontier) = reader.frontier(end) else { continue };
-                let info = SegmentInfo { end: frontier, last_record, bytes };
-                if is_allowed(&info) && found.len() < count {
-                    found.push(info);
-                    bytes = 0;
-                } else if last_record <= now {
+                if end > until || found.len() >= count {
                     break;
                 }
+                let Some(last_record) = record_time(&log.files, end.saturating_sub(1)) else { continue };
+                let Ok(frontier) = reader.frontier(end) else { continue };
+                found.push(SegmentInfo { end: frontier, last_record, bytes });
+                bytes = 0;
             }
             Ok(found)
         })

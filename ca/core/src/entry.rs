@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use types::path_prefixes::is_under;
 use types::{
-    AgentName, Cause, Labels, MeshMode, Millis, NamespaceName, Reason, Refusal, Revision, SpiffeId, Time, TrustDomain,
+    AgentName, Cause, EarlierDeadline, Labels, MeshMode, Millis, Moment, NamespaceName, Reason, Refusal, Revision,
+    SpiffeId, Time, TrustDomain,
 };
 
 use crate::limits::{
@@ -193,10 +194,10 @@ impl EntrySpec {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Entry {
     spec: EntrySpec,
-    created: Time,
+    created: Moment,
     /// When an update last changed the expiry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    expiry_changed: Option<Time>,
+    expiry_changed: Option<Moment>,
     revision: Revision,
 }
 
@@ -206,7 +207,12 @@ impl Entry {
     /// # Errors
     /// Returns `OutsideNamespace` for a SPIFFE ID or DNS name that the namespace does not own, and `InvalidArgument` or
     /// `LimitExceeded` for an invalid field.
-    pub fn new(spec: EntrySpec, grant: NamespaceGrant<'_>, created: Time, revision: Revision) -> Result<Self, Refusal> {
+    pub fn new(
+        spec: EntrySpec,
+        grant: NamespaceGrant<'_>,
+        created: Moment,
+        revision: Revision,
+    ) -> Result<Self, Refusal> {
         check_selectors(&spec.selectors)?;
         check_variables(&spec)?;
         for sample in sample_values(&spec) {
@@ -238,20 +244,12 @@ impl Entry {
         &self,
         spec: EntrySpec,
         grant: NamespaceGrant<'_>,
-        now: Time,
+        now: Moment,
         revision: Revision,
     ) -> Result<Self, Refusal> {
         let expiry_changed =
             if spec.expires == self.spec.expires { self.expiry_changed } else { spec.expires.and(Some(now)) };
         Ok(Self { expiry_changed, ..Self::new(spec, grant, self.created, revision)? })
-    }
-
-    /// Corrects the times after cluster time was set back. `deadline` gets the expiry and the time when it was set.
-    pub fn correct_times(&mut self, event: impl Fn(Time) -> Time, deadline: impl Fn(Time, Time) -> Time) {
-        let set_at = self.expiry_changed.unwrap_or(self.created);
-        self.spec.expires = self.spec.expires.map(|expires| deadline(expires, set_at));
-        self.created = event(self.created);
-        self.expiry_changed = self.expiry_changed.map(&event);
     }
 
     /// Returns the entry's spec.
@@ -281,7 +279,7 @@ impl Entry {
 
     /// Returns the creation time. The oldest matching entry is a workload's default identity.
     #[must_use]
-    pub const fn created(&self) -> Time {
+    pub const fn created(&self) -> Moment {
         self.created
     }
 
@@ -291,10 +289,16 @@ impl Entry {
         self.revision
     }
 
+    /// Returns when the entry expires, if ever.
+    #[must_use]
+    pub fn deadline(&self) -> Option<EarlierDeadline> {
+        self.spec.expires.map(|date| self.expiry_changed.unwrap_or(self.created).until(date))
+    }
+
     /// Returns true if the entry has expired at `now`.
     #[must_use]
-    pub fn has_expired(&self, now: Time) -> bool {
-        self.spec.expires.is_some_and(|expires| expires <= now)
+    pub fn has_expired(&self, now: Moment) -> bool {
+        self.deadline().is_some_and(|deadline| deadline.has_passed(now))
     }
 }
 
@@ -474,7 +478,7 @@ mod tests {
             path_prefixes: &[],
             dns_suffixes: &suffixes,
         };
-        Entry::new(spec, grant, Time(5), Revision(7)).map_err(|refusal| refusal.reason)
+        Entry::new(spec, grant, Moment::start(Time(5)), Revision(7)).map_err(|refusal| refusal.reason)
     }
 
     #[test]
@@ -593,9 +597,10 @@ mod tests {
             path_prefixes: &[],
             dns_suffixes: &[],
         };
+        let now = Moment::start(Time(8));
         let updated =
-            entry.update(spec("spiffe://example.org/ns/pay/b"), grant, Time(8), Revision(9)).expect("valid entry");
-        assert_eq!((updated.created(), updated.revision()), (Time(5), Revision(9)));
+            entry.update(spec("spiffe://example.org/ns/pay/b"), grant, now, Revision(9)).expect("valid entry");
+        assert_eq!((updated.created().wall, updated.revision()), (Time(5), Revision(9)));
     }
 
     proptest! {

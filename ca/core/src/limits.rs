@@ -4,7 +4,7 @@ use types::Millis;
 pub use types::limits::*;
 
 /// While no authority can sign, how long activation waits for unresponsive agents to acknowledge the bundle (ADR 0014).
-pub const EMERGENCY_ACK_TIMEOUT: Millis = Millis::from_secs(300);
+pub const EMERGENCY_ACK_TIMEOUT: Millis = Millis::from_secs(20);
 /// Maximum age of a token or an AWS instance identity document that enrolls an agent. Kubernetes replaces a token at
 /// least once a day.
 pub const EVIDENCE_AGE_MAX: Millis = Millis::from_hours(25);
@@ -32,6 +32,8 @@ pub const AUTHORITY_ACTIVE_PERIOD: Millis = Millis::from_hours(60);
 pub const AUTHORITY_DRAIN_PERIOD: Millis = Millis::from_hours(28);
 /// How long a new authority waits for the certificate of the lasting root's issuer, if no other authority has one.
 pub const AUTHORITY_CERTIFICATE_TIMEOUT: Millis = Millis::from_secs(30);
+/// How long before its signing deadline the last certified authority is replaced by one without a certificate.
+pub const UNCERTIFIED_ROTATION_LEAD: Millis = Millis::from_secs(300);
 /// Maximum number of external X.509 roots in the bundle, and of external JWT keys.
 pub const EXTERNAL_AUTHORITIES_MAX: usize = 32;
 /// Maximum length of the ID of an external JWT key.

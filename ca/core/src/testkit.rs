@@ -9,7 +9,7 @@ use rcgen::{
     KeyUsagePurpose, SanType,
 };
 use time::OffsetDateTime;
-use types::{Millis, NamespaceName, NodeId, Revision, SpiffeId, Time, TrustDomain};
+use types::{Millis, Moment, NamespaceName, NodeId, Revision, SpiffeId, Time, TrustDomain};
 
 use crate::der::encode_tlv;
 use crate::keys::RcgenKey;
@@ -23,6 +23,8 @@ use crate::{
 
 /// 2026-11-22T14:33:20Z.
 pub(crate) const NOW: Time = Time(1_795_358_000_000);
+/// The first moment of a cluster that starts at [`NOW`].
+pub(crate) const START: Moment = Moment::start(NOW);
 
 /// A trust domain with one active authority and one namespace, `pay`.
 pub(crate) struct TestCa {
@@ -44,8 +46,8 @@ impl TestCa {
         let mut authority =
             Authority::generated(NodeId(1), certificate.into_der(), jwt_signer.public_point(), &trust_domain, NOW)
                 .expect("valid authority");
-        authority.advance(Step::Publish, NOW, 1).expect("publishes");
-        authority.advance(Step::Activate, NOW, 1).expect("activates");
+        authority.advance(Step::Publish, START, 1).expect("publishes");
+        authority.advance(Step::Activate, START, 1).expect("activates");
         let namespace = NamespaceName::parse("pay").expect("valid namespace");
         Self { trust_domain, namespace, suffixes: vec![dns("pay.example")], signer, jwt_signer, authority }
     }
@@ -63,7 +65,7 @@ impl TestCa {
         let spec = EntrySpec::new(&self.id(), Parent::AnyAgent, [Selector::UnixUid(1000).into()]);
         let dns_names = dns_names.iter().map(|name| Template::parse(name).expect("valid template")).collect();
         let spec = EntrySpec { svid_ttl, dns_names, ..spec };
-        Entry::new(spec, self.grant(), NOW, Revision(1)).expect("valid entry")
+        Entry::new(spec, self.grant(), START, Revision(1)).expect("valid entry")
     }
 
     pub(crate) fn issuer(&self, now: Time) -> Issuer<&P256Signer> {

@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use ca::Serial;
 use ca::pki::{self, CrlContents, RevocationList, RevokedCertificate};
-use kernel::common::clock::ClockReading;
 use kernel::common::errors::log_internal;
 use kernel::keystore::certificate_issuers;
 use kernel::node::Node;
@@ -18,7 +17,7 @@ use kernel::node::unsealed::UnsealedNode;
 use parking_lot::Mutex;
 use state::State;
 use state::rows::{Certificate, CertificateIssuer, CertificateIssuerVersion};
-use types::{CertificateIssuerName, Reason, Refusal, ResourceKind, SpkiHash, Time};
+use types::{CertificateIssuerName, Reason, Refusal, ResourceKind, Revision, SpkiHash, Time};
 
 use crate::limits::{CRL_EXPIRED_RETENTION, CRL_OUTDATED_BYTES_MAX, CRL_PERIOD, SVID_BACKDATE};
 use crate::signing_queue::SigningQueue;
@@ -110,7 +109,7 @@ pub(crate) async fn serving_node(node: &Node) -> Result<Arc<UnsealedNode>, Refus
     let unsealed = node.unsealed()?;
     unsealed.check_alive()?;
     node.check_not_removed(&unsealed)?;
-    unsealed.lease.check(ClockReading::now())?;
+    unsealed.check_serving()?;
     Ok(unsealed)
 }
 
@@ -146,7 +145,7 @@ async fn current(unsealed: &Arc<UnsealedNode>, name: &CertificateIssuerName, ver
         (row.key.id, queue, CrlId::of(&state, issuer, now))
     };
     let cached = cache.crls.lock().latest.get(&key).cloned();
-    if let Some(crl) = cached.as_ref().filter(|crl| crl.id.covers(&wanted)) {
+    if let Some(crl) = cached.as_ref().filter(|crl| crl.id.covers(&wanted, now)) {
         return Ok(crl.clone());
     }
     let fallback = cached.filter(|crl| crl.can_replace(&wanted, now));
@@ -155,7 +154,7 @@ async fn current(unsealed: &Arc<UnsealedNode>, name: &CertificateIssuerName, ver
     let refresh = move || {
         // An earlier job in the queue may have signed it.
         let cached = unsealed.local::<CrlCache>().crls.lock().latest.get(&key).cloned();
-        cached.filter(|crl| crl.id.covers(&wanted)).map_or_else(|| sign(&unsealed, &issuer, version), Ok)
+        cached.filter(|crl| crl.id.covers(&wanted, now)).map_or_else(|| sign(&unsealed, &issuer, version), Ok)
     };
     queue.run(name.clone(), fallback, refresh).await
 }
@@ -203,9 +202,7 @@ impl CrlId {
     fn of(state: &State, issuer: &CertificateIssuer, now: Time) -> Self {
         let revocation_count = issuer.versions.values().map(|row| row.revocation_count).sum::<u64>();
         let last_revoked = issuer.versions.values().filter_map(|row| row.last_revoked).max();
-        // Time can move back only in a reset, which starts a new epoch.
-        let sequence = state.sequence_at(issuer.revision.max(state.time_epoch()));
-        Self::new(sequence, revocation_count, last_revoked, now)
+        Self::new(state.sequence_at(issuer.revision), revocation_count, last_revoked, now)
     }
 
     fn new(sequence: u64, revocation_count: u64, last_revoked: Option<Time>, now: Time) -> Self {
@@ -217,15 +214,18 @@ impl CrlId {
         Self { sequence, this_update, revocation_count, last_revoked }
     }
 
-    /// Returns 56 bits of sequence, 40 of seconds and 32 of count. The latter two decrease only with a new sequence.
-    fn number(&self) -> u128 {
+    /// Returns 56 bits of `position`, 40 of seconds and 32 of count. `position` is the sequence of the last log entry,
+    /// so the number also increases when the clocks are set back.
+    fn number(&self, position: u64) -> u128 {
         let seconds = u128::from(self.this_update.as_unix_seconds());
-        (u128::from(self.sequence) << 72) | (seconds << 32) | u128::from(self.revocation_count)
+        (u128::from(position) << 72) | (seconds << 32) | u128::from(self.revocation_count)
     }
 
-    /// Returns whether this CRL is at least as new as `other`.
-    fn covers(&self, other: &Self) -> bool {
-        self.number() >= other.number() && self.revocation_count >= other.revocation_count
+    /// Returns whether this CRL is at least as new as `other`, and not from the future.
+    fn covers(&self, other: &Self, now: Time) -> bool {
+        self.sequence >= other.sequence
+            && self.revocation_count >= other.revocation_count
+            && (other.this_update..=now).contains(&self.this_update)
     }
 }
 
@@ -260,17 +260,18 @@ fn select_one<'a>(
 
 /// Signs a version's CRL from the current state, and caches it.
 fn sign(unsealed: &UnsealedNode, name: &CertificateIssuerName, version: u32) -> Result<Crl, Refusal> {
-    unsealed.lease.check(ClockReading::now())?;
+    unsealed.check_serving()?;
     let state = unsealed.state();
     let (issuer, row) = select_one(&state, name, version)?;
     let id = CrlId::of(&state, issuer, unsealed.now());
     // A CRL covers all certificates with its issuer name, whichever key signed them (RFC 5280 §5). A client may
     // therefore check a certificate with the CRL of another version.
     let this_update = id.this_update;
+    let at = state.now().back_to(this_update);
     let mut entries = Vec::new();
     for key in issuer.versions.values().map(|version| &version.key.id) {
         entries.extend(state.imported_revocations(key).flat_map(RevocationList::entries));
-        let listed = state.revoked_certificates(key, this_update.before(CRL_EXPIRED_RETENTION));
+        let listed = state.revoked_certificates(key).filter(|(_, row)| !row.has_expired_for(CRL_EXPIRED_RETENTION, at));
         entries.extend(listed.filter_map(|(serial, row)| entry(serial, row)).chain(state.revoked_authorities(key)));
     }
     // A certificate that was revoked before the import can have been revoked here too.
@@ -278,7 +279,12 @@ fn sign(unsealed: &UnsealedNode, name: &CertificateIssuerName, version: u32) -> 
     entries.retain(|entry| seen.insert(entry.serial));
     entries.iter_mut().for_each(|entry| entry.revoked_at = entry.revoked_at.min(this_update));
     let next_update = this_update.after(issuer.settings.crl_lifetime);
-    let contents = CrlContents { number: id.number(), this_update, next_update, revoked: entries };
+    let contents = CrlContents {
+        number: id.number(state.sequence_at(Revision(state.index()))),
+        this_update,
+        next_update,
+        revoked: entries,
+    };
     let chain = row.chain.as_ref().ok_or_else(|| log_internal("a pending issuer version has no CRL"))?;
     let key = certificate_issuers::load(&unsealed.keyring, &state, &row.key)?;
     let der = pki::sign_crl(&key, chain, &contents).map_err(|error| issue_error_to_refusal(error.into()))?;
@@ -307,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn number_grows_with_every_change() {
+    fn every_change_outdates_the_crl() {
         let now = PERIOD_START.after(Millis::from_secs(300));
         let ids = [
             CrlId::new(7, 0, None, now),
@@ -316,11 +322,17 @@ mod tests {
             CrlId::new(1 << 52, 2, Some(now), now),
             CrlId::new(1 << 52, 2, Some(now), now.after(CRL_PERIOD)),
         ];
-        assert!(ids.is_sorted_by(|a, b| b.covers(a) && !a.covers(b) && a.this_update <= b.this_update));
-        assert!(
-            CrlId::new(8, 0, None, now).number() > CrlId::new(7, 9, None, now.after(Millis::from_days(4_000))).number()
-        );
+        let later = now.after(CRL_PERIOD);
+        assert!(ids.is_sorted_by(|a, b| b.covers(a, later) && !a.covers(b, later) && a.number(9) <= b.number(9)));
         assert_eq!(ids[1].this_update, now.before(SVID_BACKDATE));
+    }
+
+    #[test]
+    fn crl_from_the_future_is_replaced_with_a_higher_number() {
+        let ahead = CrlId::new(7, 9, None, PERIOD_START.after(Millis::from_days(4_000)));
+        let corrected = CrlId::new(7, 9, None, PERIOD_START);
+        assert!(!ahead.covers(&corrected, PERIOD_START));
+        assert!(corrected.number(101) > ahead.number(100));
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use ca::{NodeSigningRequest, RequestedKey, SPIFFE_SERVER_NAME, Serial};
-use kernel::common::clock::ClockReading;
 use kernel::common::errors::internal;
 use kernel::node::authority::{signing_nodes, with_issuer};
 use kernel::node::serving::SubjectAltNames;
@@ -29,7 +28,7 @@ pub async fn sign(
     if unsealed.state().index() < request.min_index {
         unsealed.raft.await_applied(request.min_index, SIGN_TIMEOUT).await.map_err(internal)?;
     }
-    unsealed.lease.check(ClockReading::now())?;
+    unsealed.check_serving()?;
     let state = unsealed.state();
     let key = RequestedKey::from_csr(&request.csr)?;
     if state.node(node).is_none_or(|row| row.info.spki != ca::spki_hash(key.spki_der())) {

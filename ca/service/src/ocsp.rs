@@ -9,7 +9,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ca::pki::{OcspError, OcspRequest, RevokedCertificate};
 use daemon::Source;
-use kernel::common::clock::ClockReading;
 use kernel::keystore::certificate_issuers;
 use kernel::node::Node;
 use kernel::node::authority::issue_error_to_refusal;
@@ -86,8 +85,10 @@ fn sign(unsealed: &UnsealedNode, issuer: &CertificateIssuerName, request: &OcspR
     let key = certificate_issuers::load(&unsealed.keyring, &unsealed.state(), &status.version.key)?;
     let this_update = status.now.before(SVID_BACKDATE);
     let revocation = status.revocation;
+    // It may have been revoked while the clocks were ahead.
+    let shown = revocation.map(|entry| RevokedCertificate { revoked_at: entry.revoked_at.min(this_update), ..entry });
     let validity = this_update..this_update.after(status.lifetime);
-    let der = request.sign_response(&key, status.version.chain.as_ref().ok_or_else(unknown)?, revocation, &validity);
+    let der = request.sign_response(&key, status.version.chain.as_ref().ok_or_else(unknown)?, shown, &validity);
     let der = der.map_err(|error| issue_error_to_refusal(error.into()))?.into();
     let response = Response { der, revocation, validity };
     cache.lock().insert(request, response.clone());
@@ -113,7 +114,7 @@ struct Status {
 impl Status {
     /// Fails without a lease, and with `NotFound` for a serial number that the issuer cannot have signed.
     fn read(unsealed: &UnsealedNode, issuer: &CertificateIssuerName, request: &OcspRequest) -> Result<Self, Refusal> {
-        unsealed.lease.check(ClockReading::now())?;
+        unsealed.check_serving()?;
         let state = unsealed.state();
         let now = unsealed.now();
         let serial = &request.serial;

@@ -3,7 +3,6 @@
 use chancery_client::Client;
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
 use prost_types::Timestamp;
-use types::limits::CLOCK_SKEW_MAX;
 use types::{Reason, Time};
 
 use crate::exit::Exit;
@@ -48,10 +47,10 @@ pub fn failure_with_hint(error: chancery_client::Error, time: Option<TimeArg>) -
 pub fn warn_if_skewed(cluster: &Timestamp) {
     let local = now();
     let cluster = from_wire_time(cluster);
-    if local.0.abs_diff(cluster.0) > CLOCK_SKEW_MAX.0 {
+    if !local.agrees_with(cluster) {
         note(&format!(
             "warning: this machine's clock shows {local}, but the cluster's shows {cluster}: synchronize the wrong \
-             clocks with NTP, and if they are the nodes', run `chancery cluster reset-time`"
+             clocks with NTP"
         ));
     }
 }

@@ -112,7 +112,7 @@ fn health_result(condition: agent::HealthStatus) -> Result<&'static str, Failure
             "the agent cannot list pods from the kubelet, so new pods get no identity"
         }
         agent::HealthStatus::ClockSkewed => {
-            "this host's clock differs from the cluster's, so workloads may reject SVIDs"
+            "this host's clock differs from the cluster's, so workloads may get no valid SVIDs: correct the wrong clock"
         }
         agent::HealthStatus::NotReady => "the agent is not serving workloads: it has not reached the cluster yet",
     };

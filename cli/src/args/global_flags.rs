@@ -49,7 +49,6 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[OUTPUT],
     ),
     (&["seal status --socket", "seal unseal --socket", "seal seal --socket"], &[OUTPUT]),
-    (&["cluster reset-time --data-dir", "cluster reset-time --socket"], &[OUTPUT]),
     (&["cluster set-addresses", "cluster recovery show-pins"], &[OUTPUT]),
     (&["cluster recover"], &[OUTPUT, &["cluster-key", "dry-run"]]),
     (&["init", "auth operator recover"], &[OUTPUT, &["addr", "credentials", "passphrase-file"]]),

@@ -20,7 +20,7 @@ use super::files::DecryptionArgs;
 use super::signer::SignerArgs;
 use crate::shared::backups::{ReviewView, backup_failure, run_blocking};
 use crate::shared::node_args::{NodeArgs, ask_for_passphrase};
-use crate::shared::replay_view::ReplayView;
+use crate::shared::replay_view::{ReplayView, warn_if_clock_is_behind};
 use crate::shared::shares::{ShareArgs, save_shares};
 
 /// Arguments of `backup restore`.
@@ -58,9 +58,6 @@ pub(crate) struct CommonArgs {
     /// this long ago (1h), and list the later keys and revocations
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text).map(|time| time.end(now())))]
     until: Option<Time>,
-    /// Set cluster time to this machine's clock, even if that is behind the backup or far ahead of it
-    #[arg(long)]
-    trust_clock: bool,
     #[command(flatten)]
     decryption: DecryptionArgs,
     #[command(flatten)]
@@ -92,7 +89,7 @@ fn last_seen_generation(context: &Context, pinned: &[types::SpkiHash]) -> u64 {
 /// Runs the restore. Interrupting it leaves the data directory unchanged.
 pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Failure> {
     cli_common::process::private_memory::protect()?;
-    let CommonArgs { backup, until, trust_clock, decryption, signer, node, shares } = args.common;
+    let CommonArgs { backup, until, decryption, signer, node, shares } = args.common;
     if let Some(until) = until.filter(|until| *until > now()) {
         note(&format!("warning: `--until` {} is in the future by this machine's clock", until.to_rfc3339()));
     }
@@ -111,7 +108,6 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
         until,
         force: args.force,
         accepts_loss: args.accept_loss,
-        trusts_clock: trust_clock,
         identities,
         pinned,
         compromised: args.compromised,
@@ -131,6 +127,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     })
     .await?;
     save_shares(shares.seal_shares_dir.as_deref(), std::mem::take(&mut restored.shares));
+    warn_if_clock_is_behind(&restored.replay);
     if options.pinned.is_empty() {
         note("note: the backup's signer was not checked (--any-cluster)");
     }

@@ -14,7 +14,7 @@ pub(crate) mod settings;
 use chancery_client::proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeRole, NodeStatus};
 use clap::Subcommand;
 use cli_common::input::values::{from_wire_time, now, parse_node_id};
-use cli_common::output::fields::{NodeName, enum_name, format_nodes, or_dash};
+use cli_common::output::fields::{NodeName, enum_name, format_nodes, or_dash, rfc3339};
 use cli_common::output::{Columns, Table, counted, printable};
 use cli_common::{Context, Exit, Failure};
 use types::NodeId;
@@ -109,22 +109,6 @@ pub(crate) enum ClusterCommand {
     /// needed if at least one node keeps its address, because a moved node announces its new address automatically.
     #[cfg(feature = "server")]
     SetAddresses(offline::SetAddressesArgs),
-    /// Set cluster time to the time on most nodes' clocks, and repair what a wrong time has dated
-    ///
-    /// Correct the clocks first. If no admin can sign in, run this on a node's host with `--data-dir`. It then asks for
-    /// the node's seal, and needs no approval.
-    ResetTime {
-        #[command(flatten)]
-        seal: cli_common::admin_socket::SealHolderArgs,
-        /// Set the time back even if it has not recently jumped that far; credentials then expire that much earlier
-        #[arg(long)]
-        force: bool,
-    },
-    /// Confirm that the nodes' clocks are right after they jumped forward
-    ///
-    /// If the clocks jumped while the cluster ran, cluster time follows them only after this command. If the cluster was
-    /// down for more than an hour, scheduled destructions wait for it. `cluster status` shows whether it is needed.
-    ConfirmTime,
     /// Write the configuration as files for `chancery apply`, with their JSON Schema
     ///
     /// The files hold no secrets and no key material, so they are not a backup. With --namespace, writes only that
@@ -145,7 +129,7 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
             let has_starting_node = |status: &ClusterStatus| status.nodes.iter().any(|node| node.starting);
             let status = poll_while_starting(context.timeout(), fetch, has_starting_node).await?;
             context.print_message(&status, status_text)?;
-            // Cluster time advances only with a leader.
+            // The cluster's time advances only with a leader.
             status
                 .cluster_time
                 .iter()
@@ -165,8 +149,6 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
         ClusterCommand::Upgrade => nodes::upgrade(context).await,
         ClusterCommand::Lease(command) => settings::lease(command, context).await,
         ClusterCommand::Limits(command) => limits::run(command, context).await,
-        ClusterCommand::ResetTime { seal, force } => settings::reset_time(&seal, force, context).await,
-        ClusterCommand::ConfirmTime => settings::confirm_time(context).await,
         ClusterCommand::TransferLeader { node } => nodes::transfer_leader(node, context).await,
         ClusterCommand::Drain { node, undo } => nodes::drain(node, undo, context).await,
         ClusterCommand::Expiring(args) => expiring::run(args, context).await,
@@ -237,12 +219,17 @@ fn status_text(status: &ClusterStatus) -> String {
         (_, count) => format!("survives {}", counted(count.into(), "failure")),
     };
     let healthy = status.nodes.iter().filter(|node| node.healthy).count();
-    let mut lines = vec![table, format!("{healthy} of {} healthy: {tolerance}", status.nodes.len())];
+    let summary = match healthy {
+        0 => "no node can serve requests".to_owned(),
+        _ => format!("{healthy} of {} healthy: {tolerance}", status.nodes.len()),
+    };
+    let mut lines = vec![table, summary];
     if let Some(survival) = &status.survival {
         lines.push(printable(&survival.site_summary));
         lines.extend(survival.risks.iter().map(|risk| format!("warning: {}", printable(risk))));
     }
     lines.extend(settings::warnings(status));
+    lines.extend(rfc3339(status.cluster_time.as_ref()).map(|time| format!("time: {time}")));
     lines.join("\n")
 }
 
@@ -262,6 +249,17 @@ mod tests {
         };
         let text = status_text(&status);
         assert!(text.ends_with("\nno quorum: 1 of 3 voters up, 2 needed"), "{text}");
+    }
+
+    #[test]
+    fn status_says_when_no_node_is_ready() {
+        let unhealthy_reason = "this node's clock is not set".to_owned();
+        let node = NodeStatus { node: 1, reachable: true, voting: true, unhealthy_reason, ..NodeStatus::default() };
+        let cluster_time = Some(prost_types::Timestamp { seconds: 86_400, nanos: 0 });
+        let status = ClusterStatus { leader: 1, nodes: vec![node], cluster_time, ..ClusterStatus::default() };
+        let text = status_text(&status);
+        assert!(text.ends_with("clock is not set\nno node can serve requests\ntime: 1970-01-02T00:00:00Z"), "{text}");
+        assert!(check_healthy(&status).is_err());
     }
 
     #[test]

@@ -15,7 +15,7 @@ use types::{Generation, NodeId};
 
 use crate::shared::backups::{ReviewView, backup_failure, read_identities, run_blocking};
 use crate::shared::node_args::config_file;
-use crate::shared::replay_view::ReplayView;
+use crate::shared::replay_view::{ReplayView, warn_if_clock_is_behind};
 
 /// Arguments of `cluster set-addresses`.
 #[derive(Args, Debug)]
@@ -57,9 +57,6 @@ pub(crate) struct RecoverArgs {
     /// instead of trusted until they expire, and start a recovery that replaces the cluster's secrets
     #[arg(long)]
     compromised: bool,
-    /// Set cluster time to this machine's clock, even if that is behind the node's log or far ahead of it
-    #[arg(long)]
-    trust_clock: bool,
     /// The latest generation of the cluster, if it was restored or recovered elsewhere since this node last ran
     #[arg(long, value_name = "N", default_value_t = 0)]
     latest_generation: u64,
@@ -118,13 +115,13 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
         force: args.force,
         accepts_loss: args.accept_loss,
         dry_run: context.dry_run(),
-        trusts_clock: args.trust_clock,
         compromised: args.compromised,
         latest_generation: Generation::try_from(args.latest_generation)
             .map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?,
     };
     let RecoverOutcome { node, generation, quarantined, review, replay } =
         run_blocking(move || server::quorum_recovery::recover(options).map_err(backup_failure)).await?;
+    warn_if_clock_is_behind(&replay);
     let mut log = ReplayView::new(&replay);
     let review = ReviewView::new(quarantined, &review, &replay);
     // That flag is the operator's claim, which proves nothing.

@@ -12,10 +12,13 @@ const NEEDS_UNSEALED_NODE: &str = "needs an unsealed node";
 const STARTING: &str = "not known until the node has caught up";
 const SURVIVES_SITE: &str = "survives{loss=\"site\"}";
 const SEE_STATUS: &str = "`chancery cluster status` shows the cause";
+const RESTORE_QUORUM: &str = "start and unseal the other voters, and check that this node reaches their peer ports";
+const SYNCHRONIZE_CLOCK: &str = "synchronize this host's clock with NTP";
 
 pub(super) fn check_node(metrics: &Metrics, belongs_to_a_cluster: bool, report: &mut Report) {
-    if metrics.is_set("ready") && metrics.value("raft_has_leader") == Some(0.0) {
-        report.fail("node", "has no leader, and serves only until its lease expires", "chancery cluster status");
+    let lacks_leader = metrics.value("raft_has_leader") == Some(0.0);
+    if metrics.is_set("ready") && lacks_leader {
+        report.fail("node", "has no leader, and serves only until its lease expires", RESTORE_QUORUM);
     } else if metrics.is_set("ready") {
         report.ok("node", "ready");
     } else if metrics.is_set("damaged") {
@@ -27,13 +30,16 @@ pub(super) fn check_node(metrics: &Metrics, belongs_to_a_cluster: bool, report: 
             "chancery seal unseal"
         } else if metrics.text.lines().any(|line| line.starts_with("chancery_disk_hung{") && line.ends_with(" 1")) {
             "repair the disk, whose path is in the node's log; the node then recovers by itself"
+        } else if lacks_leader {
+            RESTORE_QUORUM
         } else {
-            "chancery cluster status"
+            "follow the row for this reason in docs/runbooks/README.md#chancerynodenotready"
         };
         report.fail("node", format!("not ready: {}", metrics.readiness), fix);
     }
     if metrics.is_set("cloned_nodes") {
-        report.fail("node", "hears two processes that claim to be one other node", SEE_STATUS);
+        let fix = "stop the copy, whose address `chancery cluster status` shows";
+        report.fail("node", "hears two processes that claim to be one other node", fix);
     }
 }
 
@@ -43,7 +49,7 @@ pub(super) fn check_stopped_node(data_dir: &Path, report: &mut Report) {
     } else if server::find_damage(data_dir).is_some() {
         report.fail("node", "not running, and damaged", "see the check `files`");
     } else {
-        report.warn("node", "not running", "start it, and run this command again for the skipped checks");
+        report.warn("node", "not running", "start the node, and run this command again for the skipped checks");
     }
 }
 
@@ -52,7 +58,7 @@ pub(super) fn check_files(data_dir: &Path, metrics: Option<&Metrics>, report: &m
     if let Some(damage) = server::find_damage(data_dir) {
         report.fail("files", format!("the node is damaged: {}", damage.problem), Damage::REPAIR);
     } else if metrics.is_some_and(|metrics| metrics.is_set("damaged")) {
-        report.warn("files", "changed since the damage was found", "if you have repaired them, restart the node");
+        report.fail("files", "changed since the damage was found", "if you have repaired its files, restart the node");
     } else if unsealed(metrics).is_none() {
         report.skip("files", "the Raft log, snapshots and audit logs are checked only when the node is unsealed");
     }
@@ -60,7 +66,7 @@ pub(super) fn check_files(data_dir: &Path, metrics: Option<&Metrics>, report: &m
 
 pub(super) fn check_quarantine(metrics: Option<&Metrics>, report: &mut Report) {
     if unsealed(metrics).is_some_and(|metrics| metrics.is_set("restore_quarantined")) {
-        let fix = "review and release each, as docs/operate/backup.md describes";
+        let fix = "review and release what is in quarantine, as docs/operate/backup.md describes";
         report.warn("restore", "namespaces or identity providers are still in restore quarantine", fix);
     }
 }
@@ -71,23 +77,24 @@ pub(super) fn check_hsm(metrics: Option<&Metrics>, report: &mut Report) {
     }
 }
 
-pub(super) fn check_clock(metrics: Option<&Metrics>, now: Time, report: &mut Report) {
+/// Checks this host's clock, which shows `now`. Prints the time, because only a person can see that most clocks are
+/// wrong together.
+pub(super) fn check_clock(metrics: Option<&Metrics>, now: Time, is_unset: bool, report: &mut Report) {
+    if is_unset {
+        let detail = format!("this host's clock shows {now}, which is before the date of this build");
+        return report.fail("clock", detail, SYNCHRONIZE_CLOCK);
+    }
     let Some(metrics) = unsealed(metrics) else { return report.skip("clock", NEEDS_UNSEALED_NODE) };
-    let skew = Millis((metrics.value("clock_skew_seconds").unwrap_or_default().abs() * 1_000.0) as u64);
-    let detail = format!("{skew} from cluster time");
-    let time = metrics.value("time_seconds");
-    let fix = "if cluster time is wrong, correct the nodes' clocks and run `chancery cluster reset-time`; otherwise";
-    match time.map_or(now, |seconds| from_unix_seconds(seconds as u64)) {
-        time if skew.max(time.since(now)).max(now.since(time)) > limits::CLOCK_SKEW_MAX => {
-            let detail = format!("cluster time is {time}; this clock shows {now}, and the node's is {detail}");
-            report.fail("clock", detail, &format!("{fix} synchronize this clock with NTP"));
-        }
-        _ if skew > limits::CLOCK_SKEW_WARNING => report.warn("clock", detail, "synchronize the clock with NTP"),
-        _ => report.ok("clock", detail),
+    let seconds = metrics.value("clock_skew_seconds").unwrap_or_default();
+    let skew = Millis((seconds.abs() * 1_000.0) as u64);
+    let direction = if seconds < 0.0 { "behind" } else { "ahead of" };
+    if skew <= limits::CLOCK_SKEW_WARNING {
+        return report.ok("clock", format!("{now}, which agrees with the cluster"));
     }
-    if metrics.is_set("clock_jump_unconfirmed") {
-        report.warn("clock", "cluster time has jumped", &format!("{fix} run `chancery cluster confirm-time`"));
-    }
+    let result = if skew > limits::CLOCK_SKEW_MAX { CheckResult::Fail } else { CheckResult::Warn };
+    let detail = format!("this host's clock shows {now}, which is {skew} {direction} the cluster's time");
+    let fix = format!("{SYNCHRONIZE_CLOCK}, or if it is right, the other voters' clocks");
+    report.problem("clock", result, detail, &fix);
 }
 
 pub(super) fn check_backups(config: &Config, metrics: Option<&Metrics>, now: Time, report: &mut Report) {
@@ -103,11 +110,7 @@ pub(super) fn check_backups(config: &Config, metrics: Option<&Metrics>, now: Tim
     let newest = newest.map(|at| from_unix_seconds(at as u64));
     match newest.map(|at| now.since(at)) {
         _ if newest > Some(now.after(limits::CLOCK_SKEW_MAX)) => {
-            report.fail(
-                "backups",
-                format!("the newest in {destination} is dated in the future"),
-                "see the check `clock`",
-            );
+            report.fail("backups", format!("the newest in {destination} is dated in the future"), SYNCHRONIZE_CLOCK);
         }
         Some(age) if metrics.is_set("backup_failing") => {
             report.fail("backups", format!("the latest attempt failed; the newest in {destination} is {age} old"), fix);
@@ -197,11 +200,11 @@ mod tests {
                         recipients = ['age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p']";
         let config = Config::resolve(toml::from_str::<Settings>(settings).unwrap()).unwrap();
         let text = metrics.lines().map(|line| format!("chancery_{}\n", line.trim())).collect();
-        let metrics = Metrics { text, readiness: "the node is sealed".to_owned() };
+        let metrics = Metrics { text, readiness: "REASON".to_owned() };
         let mut report = Report::default();
         let now = from_unix_seconds(1_000_000);
         check_node(&metrics, true, &mut report);
-        check_clock(Some(&metrics), now, &mut report);
+        check_clock(Some(&metrics), now, false, &mut report);
         check_backups(&config, Some(&metrics), now, &mut report);
         check_sites(Some(&metrics), &mut report);
         check_quarantine(Some(&metrics), &mut report);
@@ -221,10 +224,11 @@ mod tests {
             metrics,
             &expect_test::expect![[r#"
             ok    node     ready
-            ok    clock    250ms from cluster time
+            ok    clock    1970-01-12T13:46:40Z, which agrees with the cluster
             ok    backups  the newest in /backups is 10m old
             ok    sites    the cluster survives the loss of a site only by `chancery backup restore`
-            ok    expiry   no certificate or credential expires soon"#]],
+            ok    expiry   no certificate or credential expires soon
+            Next step: none"#]],
         );
     }
 
@@ -241,8 +245,8 @@ mod tests {
             metrics,
             &expect_test::expect![[r#"
             ok    node     ready
-            WARN  clock    6s from cluster time
-                           fix: synchronize the clock with NTP
+            WARN  clock    this host's clock shows 1970-01-12T13:46:40Z, which is 6s behind the cluster's time
+                           fix: synchronize this host's clock with NTP, or if it is right, the other voters' clocks
             FAIL  backups  the newest in /backups is 3h old
                            fix: look for `backup` in the leader's log
             WARN  sites    the cluster cannot survive the loss of a site
@@ -250,25 +254,47 @@ mod tests {
             WARN  expiry   last_admin expires in 1d
                            fix: renew it as docs/runbooks/README.md#chanceryexpiressoon describes
             FAIL  expiry   certificate_issuer corp expired 1h ago
-                           fix: renew it as docs/runbooks/README.md#chanceryexpiressoon describes"#]],
+                           fix: renew it as docs/runbooks/README.md#chanceryexpiressoon describes
+            Next step: look for `backup` in the leader's log"#]],
         );
     }
 
     #[test]
-    fn reports_a_node_whose_time_is_in_the_future() {
+    fn wrong_clock_comes_before_its_effects() {
         check(
-            "ready 1\ntime_seconds 1086400\nclock_jump_unconfirmed 1\nbackup_last_success_timestamp_seconds 1086400",
+            "ready 0\nclock_skew_seconds -86400\nbackup_last_success_timestamp_seconds 1086400",
             &expect_test::expect![[r#"
-                ok    node     ready
-                FAIL  clock    cluster time is 1970-01-13T13:46:40Z; this clock shows 1970-01-12T13:46:40Z, and the node's is 0ms from cluster time
-                               fix: if cluster time is wrong, correct the nodes' clocks and run `chancery cluster reset-time`; otherwise synchronize this clock with NTP
-                WARN  clock    cluster time has jumped
-                               fix: if cluster time is wrong, correct the nodes' clocks and run `chancery cluster reset-time`; otherwise run `chancery cluster confirm-time`
+                FAIL  node     not ready: REASON
+                               fix: follow the row for this reason in docs/runbooks/README.md#chancerynodenotready
+                FAIL  clock    this host's clock shows 1970-01-12T13:46:40Z, which is 1d behind the cluster's time
+                               fix: synchronize this host's clock with NTP, or if it is right, the other voters' clocks
                 FAIL  backups  the newest in /backups is dated in the future
-                               fix: see the check `clock`
+                               fix: synchronize this host's clock with NTP
                 skip  sites    not known until the node has caught up
-                ok    expiry   no certificate or credential expires soon"#]],
+                ok    expiry   no certificate or credential expires soon
+                Next step: synchronize this host's clock with NTP, or if it is right, the other voters' clocks"#]],
         );
+    }
+
+    #[test]
+    fn unset_clock_fails_without_a_running_node() {
+        let mut report = Report::default();
+        check_clock(None, Time::EPOCH, true, &mut report);
+        assert_eq!((report.rows[0].result, report.next_step()), (CheckResult::Fail, Some(SYNCHRONIZE_CLOCK)));
+    }
+
+    #[test]
+    fn next_step_of_an_unready_node_follows_its_cause() {
+        for (text, step) in [
+            ("chancery_sealed 1\nchancery_raft_has_leader 0", "chancery seal unseal"),
+            ("chancery_disk_hung{disk=\"raft\"} 1\nchancery_raft_has_leader 0", "repair the disk"),
+            ("chancery_raft_has_leader 0", RESTORE_QUORUM),
+            ("chancery_ready 1\nchancery_raft_has_leader 0", RESTORE_QUORUM),
+        ] {
+            let mut report = Report::default();
+            check_node(&Metrics { text: text.to_owned(), readiness: String::new() }, true, &mut report);
+            assert!(report.next_step().unwrap().starts_with(step), "{text}");
+        }
     }
 
     #[test]
@@ -277,11 +303,12 @@ mod tests {
             "ready 1\nbackup_last_success_timestamp_seconds 996340\nbackup_failing 1",
             &expect_test::expect![[r#"
                 ok    node     ready
-                ok    clock    0ms from cluster time
+                ok    clock    1970-01-12T13:46:40Z, which agrees with the cluster
                 FAIL  backups  the latest attempt failed; the newest in /backups is 1h 1m old
                                fix: look for `backup` in the leader's log
                 skip  sites    not known until the node has caught up
-                ok    expiry   no certificate or credential expires soon"#]],
+                ok    expiry   no certificate or credential expires soon
+                Next step: look for `backup` in the leader's log"#]],
         );
     }
 
@@ -291,12 +318,13 @@ mod tests {
             "ready 1\nbackup_last_success_timestamp_seconds 999400\nbackup_destination_failing 1\nprotection_stalled 1",
             &expect_test::expect![[r#"
                 ok    node     ready
-                ok    clock    0ms from cluster time
+                ok    clock    1970-01-12T13:46:40Z, which agrees with the cluster
                 FAIL  backups  cannot use /backups
                                fix: `chancery cluster status` shows the cause
                 FAIL  sites    new keys and revocations cannot be protected
                                fix: `chancery cluster status` shows the cause
-                ok    expiry   no certificate or credential expires soon"#]],
+                ok    expiry   no certificate or credential expires soon
+                Next step: `chancery cluster status` shows the cause"#]],
         );
     }
 
@@ -306,10 +334,11 @@ mod tests {
             "ready 1\nbackup_last_success_timestamp_seconds 0",
             &expect_test::expect![[r#"
                 ok    node     ready
-                ok    clock    0ms from cluster time
+                ok    clock    1970-01-12T13:46:40Z, which agrees with the cluster
                 skip  backups  not known until the node has caught up
                 skip  sites    not known until the node has caught up
-                ok    expiry   no certificate or credential expires soon"#]],
+                ok    expiry   no certificate or credential expires soon
+                Next step: none"#]],
         );
     }
 
@@ -320,13 +349,14 @@ mod tests {
             &expect_test::expect![[r#"
                 ok    node     ready
                 FAIL  node     hears two processes that claim to be one other node
-                               fix: `chancery cluster status` shows the cause
-                ok    clock    0ms from cluster time
+                               fix: stop the copy, whose address `chancery cluster status` shows
+                ok    clock    1970-01-12T13:46:40Z, which agrees with the cluster
                 ok    backups  the newest in /backups is 10m old
                 skip  sites    not known until the node has caught up
                 WARN  restore  namespaces or identity providers are still in restore quarantine
-                               fix: review and release each, as docs/operate/backup.md describes
-                ok    expiry   no certificate or credential expires soon"#]],
+                               fix: review and release what is in quarantine, as docs/operate/backup.md describes
+                ok    expiry   no certificate or credential expires soon
+                Next step: stop the copy, whose address `chancery cluster status` shows"#]],
         );
     }
 
@@ -350,12 +380,13 @@ mod tests {
         check(
             "sealed 1",
             &expect_test::expect![[r#"
-            FAIL  node     not ready: the node is sealed
+            FAIL  node     not ready: REASON
                            fix: chancery seal unseal
             skip  clock    needs an unsealed node
             skip  backups  needs an unsealed node
             skip  sites    needs an unsealed node
-            skip  expiry   needs an unsealed node"#]],
+            skip  expiry   needs an unsealed node
+            Next step: chancery seal unseal"#]],
         );
     }
 }

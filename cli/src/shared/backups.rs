@@ -60,8 +60,7 @@ pub(crate) fn backup_failure(error: BackupError) -> Failure {
         _ if error.is_damage() => Exit::Unverified,
         BackupError::OtherCluster { .. } => Exit::Untrusted,
         BackupError::NoIdentity { .. } | BackupError::NoSegmentIdentity(_) => Exit::Denied,
-        BackupError::Clock { .. }
-        | BackupError::NotEmpty { .. }
+        BackupError::NotEmpty { .. }
         | BackupError::NodeBehind
         | BackupError::StillRunning(_)
         | BackupError::WouldLose(_)
@@ -104,7 +103,6 @@ pub(crate) fn backup_failure(error: BackupError) -> Failure {
             "give the new node its own `data_dir` and addresses; only to replace the node in that directory, stop it \
              first, and then move the directory aside",
         ),
-        BackupError::Clock { .. } => failure.hint("correct the system clock, or pass --trust-clock if it is correct"),
         BackupError::Damaged(_) => failure.hint("use another backup; see `chancery backup list`"),
         BackupError::NoIdentity { .. } => failure.hint("use the backup key for a recipient listed above"),
         _ => failure,

@@ -86,6 +86,16 @@ impl ReplayView {
     }
 }
 
+/// Prints a warning if this machine's clock, from which the new generation takes its time, is before the last entry.
+pub(crate) fn warn_if_clock_is_behind(report: &ReplayReport) {
+    let now = cli_common::input::values::now();
+    if now.after(types::limits::CLOCK_SKEW_MAX) < report.as_of {
+        let text =
+            format!("warning: this machine's clock shows {now}, which is before the last entry: check the clock");
+        cli_common::output::note(&text);
+    }
+}
+
 impl MissingView {
     fn new(MissingChange { time, adds_key_material, action, resource }: &MissingChange) -> Self {
         Self {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AcmeAccountId, Millis, ProblemType, ResourceKind, Revision};
+use crate::{AcmeAccountId, Millis, ProblemType, ResourceKind, Revision, Time};
 
 /// Why a request was refused, in more detail than its [`Reason`](crate::Reason).
 ///
@@ -38,6 +38,8 @@ pub enum Cause {
     NodeDamaged,
     /// The caller's change is committed, although it is not protected yet.
     Committed,
+    /// The calling agent's enrollment has expired by this time, which the cluster's clocks show now.
+    AgentExpired(Time),
 }
 
 impl Cause {
@@ -61,6 +63,7 @@ impl Cause {
             ("ACME_KEY_IN_USE", account) => Self::AcmeKeyInUse(AcmeAccountId::from_hex(account)?),
             ("NODE_DAMAGED", "") => Self::NodeDamaged,
             ("COMMITTED", "") => Self::Committed,
+            ("AGENT_EXPIRED_BY_MS", millis) => Self::AgentExpired(Time(millis.parse().ok()?)),
             _ => return None,
         })
     }
@@ -82,6 +85,7 @@ impl fmt::Display for Cause {
             Self::AcmeKeyInUse(account) => write!(f, "ACME_KEY_IN_USE:{account}"),
             Self::NodeDamaged => f.write_str("NODE_DAMAGED"),
             Self::Committed => f.write_str("COMMITTED"),
+            Self::AgentExpired(now) => write!(f, "AGENT_EXPIRED_BY_MS:{}", now.0),
         }
     }
 }
@@ -103,6 +107,7 @@ mod tests {
             Cause::VaultFormat,
             Cause::NodeDamaged,
             Cause::Committed,
+            Cause::AgentExpired(Time(9)),
             Cause::AcmeKeyInUse(AcmeAccountId([7; 16])),
         ];
         let not_found = ResourceKind::ALL.iter().copied().map(Cause::NotFound);

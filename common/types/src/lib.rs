@@ -13,6 +13,7 @@ pub mod authentication;
 pub mod budget;
 mod cause;
 pub mod credential;
+pub mod deadline;
 pub mod detection;
 pub mod front_end;
 pub mod host_name;
@@ -45,6 +46,7 @@ pub use action::Action;
 pub use authentication::{Authentication, CredentialKind};
 pub use budget::Budget;
 pub use cause::Cause;
+pub use deadline::{EarlierDeadline, LaterDeadline, Moment, RunningTime};
 pub use front_end::FrontEnd;
 pub use id::{
     AcmeAccountId, AcmeKeyId, AcmeOrderId, ClusterId, KeyId, NodeId, RequestId, RootId, SpkiHash, SubjectHash, TokenId,

@@ -253,10 +253,6 @@ pub const NODE_LEASE_DEFAULT: Millis = Millis::from_secs(30);
 pub const NODE_LEASE_MIN: Millis = Millis::from_secs(5);
 /// Maximum lease duration, for emergencies in which serving stale state is better than not serving.
 pub const NODE_LEASE_MAX: Millis = Millis::from_hours(24);
-/// A pending clock jump is accepted once a majority of nodes has agreed with it for this long.
-pub const CLOCK_AGREEMENT_PERIOD: Millis = Millis::from_secs(600);
-/// How far most wall clocks can be behind cluster time while nodes still sign, with the time of those clocks.
-pub const SIGNING_BEHIND_MAX: Millis = Millis::from_secs(600);
 /// How often a node reports its audit log's tree head and its clock to the leader.
 pub const NODE_REPORT_INTERVAL: Millis = Millis::from_secs(1);
 

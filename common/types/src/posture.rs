@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::POSTURE_TEXT_BYTES_MAX;
-use crate::{Refusal, Time};
+use crate::{Moment, Refusal, Time};
 
 /// The state of a host, as its agent reports it. Nothing verifies the report.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
@@ -21,13 +21,13 @@ pub struct Posture {
     pub secure_boot: bool,
 }
 
-/// A host's posture with the time at which the cluster received it.
+/// A host's posture with the time at which the cluster received it. The cluster stores that time as a [`Moment`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
-pub struct PostureReport {
+pub struct PostureReport<T = Time> {
     /// The reported state.
     pub posture: Posture,
     /// When the cluster received the report.
-    pub reported_at: Time,
+    pub reported_at: T,
 }
 
 /// The risk that a principal is compromised (OpenID CAEP 1.0 §3.8).
@@ -57,6 +57,14 @@ impl Posture {
         let message =
             format!("each text in a posture must be at most {POSTURE_TEXT_BYTES_MAX} ASCII characters, without spaces");
         Err(Refusal::invalid(message))
+    }
+}
+
+impl PostureReport<Moment> {
+    /// Returns the report with its time as it appears at `now`.
+    #[must_use]
+    pub fn at(&self, now: Moment) -> PostureReport {
+        PostureReport { posture: self.posture.clone(), reported_at: self.reported_at.time(now) }
     }
 }
 

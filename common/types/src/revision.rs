@@ -101,7 +101,7 @@ pub struct Preconditions {
     pub namespace: Revision,
     /// Revision of the key, registration entry or other resource being changed, or `NONE` if it is being created.
     pub resource: Revision,
-    /// Cluster time at which the decision expires.
+    /// Wall time at which the decision expires.
     pub valid_until: Time,
 }
 

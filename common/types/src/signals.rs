@@ -5,22 +5,28 @@
 //! together only from a credential. Signals are therefore stored under the identifier that the provider used, and
 //! [`Signals::lookup`] combines those that match a credential.
 
+use std::borrow::Borrow;
+
 use serde::{Deserialize, Serialize};
 
-use crate::{Authentication, CredentialKind, IdentityProviderName, Principal, Revision, RiskLevel, Time, UserId};
+use crate::{
+    Authentication, CredentialKind, IdentityProviderName, Moment, Principal, Revision, RiskLevel, Time, UserId,
+};
 
 /// The signals stored under one identifier, or the combined signals of a credential.
 ///
 /// The row of a [`Principal::IdentityProvider`] holds only `sessions_revoked_at` and, while a restore has quarantined
 /// the identity provider, `is_deactivated`. Both apply to all of the provider's users.
+///
+/// The cluster stores each time as a [`Moment`], so that one from a wrong clock does not stay in the future.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Signals {
+pub struct Signals<T = Time> {
     /// The risk level.
     pub risk: RiskLevel,
     /// Whether the user's device is compliant, if the identity provider has reported it.
     pub device_compliant: Option<bool>,
     /// Credentials from an authentication before this time are rejected.
-    pub sessions_revoked_at: Option<Time>,
+    pub sessions_revoked_at: Option<T>,
     /// Whether the identity provider has deactivated, deleted or renamed the user through SCIM.
     pub is_deactivated: bool,
     /// The entry that last set `risk`.
@@ -31,30 +37,51 @@ pub struct Signals {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raised_by: Option<Principal>,
     /// When `risk` last changed. Older events are ignored.
-    pub risk_changed_at: Time,
+    pub risk_changed_at: T,
     /// When `device_compliant` last changed. Older events are ignored.
-    pub device_changed_at: Time,
+    pub device_changed_at: T,
     /// Hashes of the IDs of the latest events, which detect a replay that its timestamp does not.
     pub recent_events: Vec<u64>,
     /// When the row was last written.
-    pub updated: Time,
+    pub updated: T,
+}
+
+impl Signals<Moment> {
+    /// Returns the row with its times as they appear at `now`.
+    #[must_use]
+    pub fn at(&self, now: Moment) -> Signals {
+        Signals {
+            risk: self.risk,
+            device_compliant: self.device_compliant,
+            sessions_revoked_at: self.sessions_revoked_at.map(|revoked| revoked.time(now)),
+            is_deactivated: self.is_deactivated,
+            risk_revision: self.risk_revision,
+            risk_override: self.risk_override,
+            raised_by: self.raised_by.clone(),
+            risk_changed_at: self.risk_changed_at.time(now),
+            device_changed_at: self.device_changed_at.time(now),
+            recent_events: self.recent_events.clone(),
+            updated: self.updated.time(now),
+        }
+    }
 }
 
 impl Signals {
     /// Returns the worst of the signals that apply to a credential. `get` returns the row stored under a key. Only the
     /// first four fields of the result are set.
     #[must_use]
-    pub fn lookup<'a>(
+    pub fn lookup<R: Borrow<Self>>(
         principal: &Principal,
         authentication: &Authentication,
-        get: impl Fn(&Principal) -> Option<&'a Self>,
+        get: impl Fn(&Principal) -> Option<R>,
     ) -> Self {
         let Principal::User(user) = principal else {
-            return Self { risk: get(principal).map_or(RiskLevel::Low, |row| row.risk), ..Self::default() };
+            return Self { risk: get(principal).map_or(RiskLevel::Low, |row| row.borrow().risk), ..Self::default() };
         };
         let own = Self::key(user.provider(), user.name()).and_then(|key| get(&key));
-        let risk_override = own.map_or(Revision::NONE, |row| row.risk_override);
+        let risk_override = own.map_or(Revision::NONE, |row| row.borrow().risk_override);
         let provider = get(&Principal::IdentityProvider(user.provider().clone()));
+        let provider: Option<&Self> = provider.as_ref().map(R::borrow);
         let mut worst = Self {
             sessions_revoked_at: provider.and_then(|row| row.sessions_revoked_at),
             is_deactivated: provider.is_some_and(|row| row.is_deactivated),
@@ -66,6 +93,7 @@ impl Signals {
         let unverified = unverified.and_then(|email| Self::key(user.provider(), email));
         for key in Self::keys(user, authentication).iter().chain([principal]) {
             let Some(row) = get(key) else { continue };
+            let row: &Self = row.borrow();
             let is_compliant =
                 row.device_compliant.filter(|is_compliant| !is_compliant || unverified.as_ref() != Some(key));
             if row.risk_revision >= risk_override {

@@ -45,6 +45,12 @@ impl Time {
         Millis(self.0.saturating_sub(earlier.0))
     }
 
+    /// Returns whether two clocks differ by at most [`CLOCK_SKEW_MAX`](crate::limits::CLOCK_SKEW_MAX).
+    #[must_use]
+    pub const fn agrees_with(self, other: Self) -> bool {
+        self.0.abs_diff(other.0) <= crate::limits::CLOCK_SKEW_MAX.0
+    }
+
     /// Returns whole seconds since the epoch, rounded down, as used in X.509 and JWTs.
     #[must_use]
     pub const fn as_unix_seconds(self) -> u64 {
@@ -82,6 +88,12 @@ impl Millis {
     #[must_use]
     pub const fn from_days(days: u64) -> Self {
         Self::from_hours(days.saturating_mul(24))
+    }
+
+    /// Converts from a standard duration, rounding down and saturating.
+    #[must_use]
+    pub fn from_std(duration: std::time::Duration) -> Self {
+        Self(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Converts to a [`std::time::Duration`].

@@ -1,7 +1,7 @@
 //! One signed request.
 
 use gateway::Client;
-use types::{NamespaceName, Principal, Reason, Time};
+use types::{EarlierDeadline, NamespaceName, Principal, Reason};
 
 use crate::error::Error;
 
@@ -14,7 +14,7 @@ pub(crate) struct Call<'a> {
     /// The caller's account.
     pub(crate) namespace: NamespaceName,
     /// When the caller's credentials expire.
-    pub(crate) expires: Time,
+    pub(crate) expires: EarlierDeadline,
     /// The same for all attempts of one call of an SDK, and otherwise random.
     pub(crate) invocation_id: [u8; 32],
 }
@@ -36,7 +36,7 @@ impl Call<'_> {
         if error.reason != Some(Reason::CredentialRejected) {
             return error;
         }
-        if self.client.now().is_ok_and(|now| now >= self.expires) {
+        if self.client.now().is_ok_and(|now| self.expires.has_passed(now)) {
             return Error::new("ExpiredTokenException", "the credentials have expired: get new ones");
         }
         let message = "the credentials were revoked, or their identity is quarantined: get new ones, or ask an admin";

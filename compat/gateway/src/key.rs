@@ -159,7 +159,7 @@ impl KeyView<'_> {
     /// Returns all versions, oldest first.
     pub fn versions(&self) -> impl DoubleEndedIterator<Item = KeyVersion> {
         self.state.all_versions(&self.key.id).map(|(number, row)| {
-            let created = row.activated.unwrap_or(row.created);
+            let created = row.activated.unwrap_or(row.created).wall;
             KeyVersion { number, state: row.state, origin: row.origin, created }
         })
     }

@@ -9,7 +9,7 @@ use ca::pki::{Chain, Profile};
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
-use kernel::common::clock::ClockReading;
+use kernel::common::clock;
 use kernel::http::error::HttpError;
 use kernel::http::memory_budget::Reservation;
 use kernel::http::{ApiConnection, is_from_web_page};
@@ -233,7 +233,7 @@ impl Client {
         let state = self.state().ok()?;
         let row = state.access_token(&authenticate(&state, &self.token_credentials(token)).ok()?.token?)?;
         Some(TokenDetails {
-            created: row.created,
+            created: row.created.time(clock::now(&state)),
             renewal_ttl: row.renewal.map(|renewal| renewal.ttl),
             period: row.period(),
             is_renewable: row.is_renewable(),
@@ -273,7 +273,7 @@ impl Client {
         };
         let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
         let has_role = state
-            .active_bindings(&caller.principal, &groups, state.time())
+            .active_bindings(&caller.principal, &groups, clock::now(&state))
             .iter()
             .any(|binding| covers(&binding.scope));
         let may_use = |key: Target| {
@@ -372,7 +372,7 @@ impl Client {
     /// # Errors
     /// Fails if the node has no lease.
     pub fn ca_versions(&self, issuer: &CertificateIssuerName) -> Result<Vec<CaVersion>, Refusal> {
-        self.node().unsealed()?.lease.check(ClockReading::now())?;
+        self.node().unsealed()?.check_serving()?;
         let state = self.state()?;
         let Some(issuer) = state.certificate_issuer(issuer) else { return Ok(Vec::new()) };
         let versions = issuer.versions.iter().filter_map(|(number, row)| {

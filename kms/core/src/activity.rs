@@ -1,12 +1,12 @@
 //! Per-version activity counters, which show whether a key version is still needed (`docs/spec/usage.md` §7).
 
 use serde::{Deserialize, Serialize};
-use types::Time;
+use types::{Moment, Time};
 
-/// Operation counts for one key version. They cover either a range of audit records, or the running total stored in the
-/// replicated state.
+/// Operation counts for one key version. They cover either a range of audit records, or with [`Moment`]s, the total
+/// that is stored in the replicated state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct VersionActivity {
+pub struct VersionActivity<T = Time> {
     /// Number of ciphertexts, data keys, signatures and MACs produced.
     pub protect_count: u64,
     /// Number of decryptions and verifications.
@@ -17,10 +17,10 @@ pub struct VersionActivity {
     /// Number of operations refused because the version is no longer usable.
     pub refusal_count: u64,
     /// Time of the last protect operation.
-    pub last_protect_time: Option<Time>,
+    pub last_protect_time: Option<T>,
     /// Time at which the version was last needed for existing data: the last operation that was not an
     /// [`ActivityKind::Protect`], including refused ones.
-    pub last_needed_time: Option<Time>,
+    pub last_needed_time: Option<T>,
 }
 
 /// The category of a counted operation. "Protect" and "process" follow NIST SP 800-57.
@@ -62,22 +62,31 @@ impl VersionActivity {
             last_needed_time: self.last_needed_time.max(other.last_needed_time),
         }
     }
+}
 
-    /// Clamps the timestamps to `earliest..=latest`, because a node's clock may be wrong.
+impl VersionActivity<Moment> {
+    /// Adds uses that are counted at `now`. They keep their dates, but the version's idle time starts at `now`, so it
+    /// does not depend on any clock.
     #[must_use]
-    pub fn clamp_times(self, earliest: Time, latest: Time) -> Self {
-        let clamp = |time: Option<Time>| time.map(|time| time.clamp(earliest.min(latest), latest));
+    pub fn record(self, uses: VersionActivity, now: Moment) -> Self {
+        let latest = |old: Option<Moment>, new: Option<Time>| {
+            let Some(new) = new else { return old };
+            Some(Moment { wall: old.map_or(new, |old| old.time(now).max(new)).min(now.wall), ..now })
+        };
         Self {
-            last_protect_time: clamp(self.last_protect_time),
-            last_needed_time: clamp(self.last_needed_time),
-            ..self
+            protect_count: self.protect_count.saturating_add(uses.protect_count),
+            process_count: self.process_count.saturating_add(uses.process_count),
+            rewrap_count: self.rewrap_count.saturating_add(uses.rewrap_count),
+            refusal_count: self.refusal_count.saturating_add(uses.refusal_count),
+            last_protect_time: latest(self.last_protect_time, uses.last_protect_time),
+            last_needed_time: latest(self.last_needed_time, uses.last_needed_time),
         }
     }
 
-    /// Returns the time of the most recent operation of any kind.
+    /// Returns the most recent operation of any kind.
     #[must_use]
-    pub fn last_use_time(&self) -> Option<Time> {
-        self.last_protect_time.max(self.last_needed_time)
+    pub fn last_use_time(&self) -> Option<Moment> {
+        self.last_protect_time.into_iter().chain(self.last_needed_time).max_by_key(|at| (at.running, at.wall))
     }
 }
 
@@ -106,20 +115,24 @@ mod tests {
             last_needed_time: Some(Time(70)),
         };
         assert_eq!(sum, expected);
-        assert_eq!(sum.last_use_time(), Some(Time(70)));
-        assert_eq!(VersionActivity::default().last_use_time(), None);
     }
 
     #[test]
-    fn skewed_timestamps_are_clamped() {
-        let activity = VersionActivity::new(ActivityKind::Process, 1, Time(500));
-        assert_eq!(activity.clamp_times(Time(100), Time(400)).last_needed_time, Some(Time(400)));
-        assert_eq!(activity.clamp_times(Time(600), Time(700)).last_needed_time, Some(Time(600)));
-        assert_eq!(
-            activity.clamp_times(Time(600), Time(400)).last_needed_time,
-            Some(Time(400)),
-            "`latest` takes precedence"
-        );
-        assert_eq!(activity.clamp_times(Time(0), Time(900)).last_protect_time, None);
+    fn recorded_use_is_never_in_the_future() {
+        let used_at = |at| VersionActivity::new(ActivityKind::Process, 1, Time(at));
+        let moment = |wall, running| Moment { wall: Time(wall), running: types::RunningTime(running) };
+        let mut total = VersionActivity::<Moment>::default();
+        assert_eq!(total.last_use_time(), None);
+        for (name, at, now, expected) in [
+            ("counted later", 95, moment(100, 100), 95),
+            ("an older use on another node", 90, moment(110, 110), 95),
+            ("the node's clock is ahead", 500, moment(120, 120), 120),
+            ("all clocks are ahead", 9_000, moment(9_000, 130), 9_000),
+            ("the clocks have returned", 145, moment(150, 150), 145),
+        ] {
+            total = total.record(used_at(at), now);
+            assert_eq!(total.last_use_time(), Some(Moment { wall: Time(expected), ..now }), "{name}");
+        }
+        assert_eq!((total.process_count, total.last_protect_time), (5, None));
     }
 }

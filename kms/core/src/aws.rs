@@ -155,7 +155,7 @@ mod tests {
         let key_id = id("0011223344556677c899aabbccddeeff");
         let periods = MinPeriods { rotation: Millis::ZERO, waiting_period: Millis::ZERO };
         let material = WrappedMaterial::symmetric(vec![1]);
-        let stamp = ChangeStamp { now: Time(1), revision: Revision(1) };
+        let stamp = ChangeStamp { now: types::Moment::start(Time(1)), revision: Revision(1) };
         let (key, _) =
             Key::create(key_id, Algorithm::Aes256Gcm, KeySettings::default(), periods, material, stamp).unwrap();
         let expected = "arn:aws:kms:xx-chancery-1:155042619135:key/00112233-4455-4677-8899-aabbccddeeff";

@@ -3,15 +3,15 @@
 //! [`KeyVersion`](crate::KeyVersion).
 
 use serde::{Deserialize, Serialize};
-use types::{Cause, Millis, Reason, Refusal, Time};
+use types::{Cause, LaterDeadline, Millis, Moment, Reason, Refusal};
 
 use crate::limits::{WAITING_PERIOD_DEFAULT, WAITING_PERIOD_MAX};
 
 /// A pending destruction that can still be canceled.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ScheduledDestruction {
-    /// Cluster time at which the destruction becomes due.
-    pub due: Time,
+    /// The end of the waiting period.
+    pub due: LaterDeadline,
     /// If true, nodes erase the key material immediately after destruction instead of within a day.
     pub urgent: bool,
     /// The waiting period, which a restore starts again. `None` in older backups.
@@ -22,26 +22,26 @@ pub struct ScheduledDestruction {
 impl ScheduledDestruction {
     /// Returns a destruction whose waiting period starts at `now`.
     #[must_use]
-    pub const fn new(period: Millis, urgent: bool, now: Time) -> Self {
-        Self { due: now.after(period), urgent, period: Some(period) }
+    pub const fn new(period: Millis, urgent: bool, now: Moment) -> Self {
+        Self { due: now.at_least(period), urgent, period: Some(period) }
     }
 
     /// Starts the waiting period again at `now`, and makes it at least `min_period`. The due time never moves earlier.
-    pub fn restart(&mut self, min_period: Millis, now: Time) {
+    pub fn restart(&mut self, min_period: Millis, now: Moment) {
         self.period = self.period.map(|period| period.max(min_period));
-        self.due = self.due.max(now.after(self.period.unwrap_or(min_period)));
+        self.due = self.due.max(now.at_least(self.period.unwrap_or(min_period)));
     }
 
     /// Returns whether the waiting period has elapsed.
     #[must_use]
-    pub fn is_due(self, now: Time) -> bool {
-        now >= self.due
+    pub fn is_due(self, now: Moment) -> bool {
+        self.due.has_passed(now)
     }
+}
 
-    pub(crate) fn refusal(self, subject: &str) -> Refusal {
-        let message = format!("{subject} is scheduled for destruction at {}: restore it to use it again", self.due);
-        Refusal::new(Reason::KeyDisabled, message)
-    }
+/// Returns the refusal for a key or version that is scheduled for destruction.
+pub(crate) fn is_scheduled(reason: Reason, subject: &str) -> Refusal {
+    Refusal::new(reason, format!("{subject} is scheduled for destruction: restore it to use it again"))
 }
 
 /// Validates the requested waiting period. The default is 30 days or the namespace minimum, whichever is longer.

@@ -1,7 +1,7 @@
 //! Rotation schedules. Whether a rotation is due is computed from the key's state, so checking has no side effects.
 
 use serde::{Deserialize, Serialize};
-use types::{KeyId, Millis, Refusal, Time, named_enum};
+use types::{EarlierDeadline, KeyId, Millis, Moment, Refusal, named_enum};
 
 use crate::limits::ROTATION_PERIOD_MAX;
 
@@ -13,8 +13,8 @@ pub struct Rotation {
     /// Maximum time by which a rotation is brought forward. Each version gets its own offset, so that keys created
     /// together do not rotate together.
     pub jitter: Millis,
-    /// Cluster time at which the next rotation is due.
-    pub next_due: Time,
+    /// When the next rotation is due.
+    pub next_due: EarlierDeadline,
 }
 
 /// A key's primary version and the time at which it became primary.
@@ -22,7 +22,7 @@ pub struct Rotation {
 pub(crate) struct PrimaryVersion {
     pub(crate) key: KeyId,
     pub(crate) version: u32,
-    pub(crate) since: Time,
+    pub(crate) since: Moment,
 }
 
 named_enum! {
@@ -71,7 +71,7 @@ impl Rotation {
             );
             return Err(Refusal::invalid(message));
         }
-        Ok(Self { period, jitter, next_due: Time(0) }.after_rotation(primary))
+        Ok(Self { period, jitter, next_due: EarlierDeadline::NEVER }.after_rotation(primary))
     }
 
     /// Returns the schedule after `primary` has become the primary version.
@@ -87,13 +87,7 @@ impl Rotation {
             }
             _ => 0,
         };
-        Self { next_due: since.after(Millis(self.period.0.saturating_sub(offset))), ..self }
-    }
-
-    /// Returns whether a rotation is due.
-    #[must_use]
-    pub fn is_due(self, now: Time) -> bool {
-        now >= self.next_due
+        Self { next_due: since.at_most(Millis(self.period.0.saturating_sub(offset))), ..self }
     }
 }
 
@@ -107,12 +101,14 @@ impl RotationCause {
 
 #[cfg(test)]
 mod tests {
+    use types::Time;
+
     use super::*;
 
     const MIN_PERIOD: Millis = Millis::from_hours(1);
 
     fn primary_version(version: u32, since: Time) -> PrimaryVersion {
-        PrimaryVersion { key: KeyId([7; 16]), version, since }
+        PrimaryVersion { key: KeyId([7; 16]), version, since: Moment::start(since) }
     }
 
     fn new_schedule(period: Millis, jitter: Millis) -> Result<Rotation, types::Reason> {
@@ -143,10 +139,10 @@ mod tests {
         let rotation = Rotation::new(MIN_PERIOD, Millis::ZERO, MIN_PERIOD, primary_version(1, Time(1_000)))
             .expect("valid schedule");
         let due = Time(1_000).after(MIN_PERIOD);
-        assert_eq!((rotation.is_due(Time(due.0 - 1)), rotation.is_due(due)), (false, true));
+        assert_eq!(rotation.next_due, Moment::start(Time(1_000)).until(due));
         let late = due.after(Millis::from_days(30));
         let after = rotation.after_rotation(primary_version(2, late));
-        assert!(!after.is_due(late) && after.next_due == late.after(MIN_PERIOD));
+        assert_eq!(after.next_due, Moment::start(late).at_most(MIN_PERIOD));
     }
 
     /// The offsets of 1,000 keys must be spread roughly evenly over ten buckets of the jitter range.
@@ -156,9 +152,9 @@ mod tests {
         let jitter = Millis::from_days(10);
         let mut buckets = [0_u32; 10];
         for key in 0..1_000_u128 {
-            let primary = PrimaryVersion { key: KeyId(key.to_be_bytes()), version: 1, since: Time(0) };
+            let primary = PrimaryVersion { key: KeyId(key.to_be_bytes()), version: 1, since: Moment::default() };
             let due = Rotation::new(period, jitter, MIN_PERIOD, primary).expect("valid schedule").next_due;
-            let offset = Time(0).after(period).since(due);
+            let offset = Time(0).after(period).since(due.wall());
             assert!(offset <= jitter, "{offset}");
             buckets[usize::try_from((offset.0 * 10 / (jitter.0 + 1)).min(9)).expect("small")] += 1;
         }

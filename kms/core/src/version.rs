@@ -1,15 +1,16 @@
 //! Key versions, as stored in the replicated state.
 
 use serde::{Deserialize, Serialize};
-use types::{KeyId, Reason, Refusal, Revision, Time};
+use types::{KeyId, Moment, Reason, Refusal, Revision, Time};
 
+use crate::destruction::is_scheduled;
 use crate::{CheckValue, RotationCause, ScheduledDestruction};
 
 /// The lifecycle state of a version.
 ///
 /// NIST SP 800-57 part 1 §7 calls these states active, suspended, destroyed and pre-active. A version that is scheduled
 /// for destruction counts as suspended.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum VersionState {
     /// The version can decrypt, and also encrypts if it is the primary.
     Enabled,
@@ -68,10 +69,10 @@ pub struct WrappedMaterial {
 pub struct KeyVersion {
     /// The lifecycle state.
     pub state: VersionState,
-    /// Creation time, in cluster time.
-    pub created: Time,
-    /// Cluster time at which the version became the primary, or `None` if it has not been activated.
-    pub activated: Option<Time>,
+    /// When the version was created.
+    pub created: Moment,
+    /// When the version became the primary, or `None` if it has not been activated.
+    pub activated: Option<Moment>,
     /// The reason that the version was created.
     pub cause: RotationCause,
     /// The secret, wrapped under the namespace key. Empty after destruction.
@@ -96,14 +97,14 @@ impl WrappedMaterial {
 }
 
 impl KeyVersion {
-    pub(crate) fn new(cause: RotationCause, material: WrappedMaterial, now: Time, revision: Revision) -> Self {
+    pub(crate) fn new(cause: RotationCause, material: WrappedMaterial, now: Moment, revision: Revision) -> Self {
         let WrappedMaterial { wrapped, public, origin, check_value } = material;
         let state = VersionState::Enabled;
         let activated = Some(now);
         Self { state, created: now, activated, cause, wrapped, public, origin, check_value, revision }
     }
 
-    pub(crate) fn pre_active(material: WrappedMaterial, now: Time, revision: Revision) -> Self {
+    pub(crate) fn pre_active(material: WrappedMaterial, now: Moment, revision: Revision) -> Self {
         let state = VersionState::PreActive;
         let activated = None;
         Self { state, activated, ..Self::new(RotationCause::Operator, material, now, revision) }
@@ -116,7 +117,7 @@ impl KeyVersion {
     }
 
     /// Returns the time from which the rotation period counts.
-    pub(crate) fn active_since(&self) -> Time {
+    pub(crate) fn active_since(&self) -> Moment {
         self.activated.unwrap_or(self.created)
     }
 
@@ -133,9 +134,8 @@ impl KeyVersion {
                 let message = "this key version is pre-active and cannot be enabled: activate it, which makes it the primary version";
                 return Err(Refusal::new(Reason::PreconditionFailed, message));
             }
-            (VersionState::DestroyScheduled(scheduled), true) => {
-                let message = scheduled.refusal("this key version").message;
-                return Err(Refusal::new(Reason::PreconditionFailed, message));
+            (VersionState::DestroyScheduled(_), true) => {
+                return Err(is_scheduled(Reason::PreconditionFailed, "this key version"));
             }
             (VersionState::DestroyScheduled(_), false) => return Ok(false),
             // A version that was disabled before activation returns to pre-active.
@@ -166,7 +166,7 @@ impl KeyVersion {
             VersionState::PreActive => {
                 Err(Refusal::new(Reason::KeyDisabled, "this key version is not active yet: activate it to use it"))
             }
-            VersionState::DestroyScheduled(scheduled) => Err(scheduled.refusal("this key version")),
+            VersionState::DestroyScheduled(_) => Err(is_scheduled(Reason::KeyDisabled, "this key version")),
         }
     }
 

@@ -7,10 +7,10 @@ use kms::{
     vault,
 };
 use types::limits::VAULT_NAME_BYTES_MAX;
-use types::{KeyId, Millis, Reason, Revision, Time};
+use types::{KeyId, Millis, Moment, Reason, Revision, Time};
 
 fn stamp(now: u64) -> ChangeStamp {
-    ChangeStamp { now: Time(now), revision: Revision(now) }
+    ChangeStamp { now: Moment::start(Time(now)), revision: Revision(now) }
 }
 
 fn material() -> WrappedMaterial {
@@ -85,7 +85,7 @@ fn scheduled_or_completed_destruction_frees_the_vault_name() {
     let name = vault::VaultName { mount: Revision(1), path: "transit/orders".to_owned() };
     let mut key = new_key(None);
     key.vault = Some(Box::new(vault::VaultSettings { name: Some(name.clone()), ..Default::default() }));
-    key.schedule_destruction(kms::ScheduledDestruction { due: Time(9), urgent: false, period: None }, stamp(2));
+    key.schedule_destruction(kms::ScheduledDestruction::new(Millis(7), false, stamp(2).now), stamp(2));
     assert_eq!(key.active_vault_name(), None);
     key.restore(stamp(3)).expect("restores");
     assert_eq!(key.active_vault_name(), Some(&name));

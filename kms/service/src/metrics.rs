@@ -45,7 +45,7 @@ impl KmsMetrics {
 
     /// Sets the gauges from the state.
     pub(crate) fn sample(&self, state: &State) {
-        set_gauge(&self.rotations_due, state.overdue_key_count(state.time()) as u64);
+        set_gauge(&self.rotations_due, state.overdue_key_count(state.now()) as u64);
         self.near_usage_limit(&state.usage_levels());
         let subject_counts = || state.namespaces().map(|(name, _)| state.subject_counts(name));
         set_gauge(&self.subjects_active, subject_counts().map(|(active, _)| active).sum());

@@ -343,8 +343,8 @@ fn check_within_limit(
     (number, row): (u32, &KeyVersion),
     amount: Usage,
 ) -> Result<(), Refusal> {
-    let mut version_usage = state.usage(&key.id, number).copied().unwrap_or_else(|| VersionUsage::new(state.time()));
-    key.grant_quota(number, row, &mut version_usage, amount, 1, state.time()).map(drop)
+    let mut version_usage = state.usage(&key.id, number).copied().unwrap_or_else(|| VersionUsage::new(state.now()));
+    key.grant_quota(number, row, &mut version_usage, amount, 1, state.now()).map(drop)
 }
 
 /// Fetches quota blocks until the node is sealed or stopped. This is a separate task so that a block is kept even if
@@ -534,7 +534,7 @@ mod tests {
         let settings = KeySettings { usage, ..KeySettings::default() };
         let floors = MinPeriods { rotation: types::Millis::ZERO, waiting_period: types::Millis::ZERO };
         let material = WrappedMaterial::symmetric(vec![1]);
-        let at = ChangeStamp { now: Time(1), revision: OLD };
+        let at = ChangeStamp { now: types::Moment::start(Time(1)), revision: OLD };
         let created = Key::create(KeyId([1; 16]), Algorithm::Aes256Gcm, settings, floors, material, at);
         created.expect("valid key")
     }

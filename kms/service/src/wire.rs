@@ -1,7 +1,7 @@
 //! Converts keys and key versions to and from protobuf messages.
 
+use kernel::common::clock;
 use kernel::common::etag::etag;
-use kernel::node::unsealed::effective_time;
 use kernel::wire::budget::{budget, parse_budget};
 use kernel::wire::time::{duration, parse_duration, timestamp};
 use kms::kmip::attribute::INITIAL_DATE;
@@ -45,24 +45,25 @@ pub(crate) fn key(state: &State, ns: &NamespaceName, name: &KeyName, key: &Key) 
         _ => key.destroyed,
     };
     let primary = state.key_version(&key.id, key.primary);
+    let now = state.now();
     wire::Key {
         name: key_name(ns, name),
         algorithm: algorithm_to_wire(key.algorithm).into(),
         create_time: timestamp(key.created),
         rotation_period: key.rotation.as_ref().map(|rotation| duration(rotation.period)),
-        next_rotation_time: key.rotation.as_ref().and_then(|rotation| timestamp(rotation.next_due)),
+        next_rotation_time: key.rotation.as_ref().and_then(|rotation| timestamp(rotation.next_due.time(now))),
         primary_version: key.primary,
         protection_pending: state.check_protected(state::MaterialId::KeyVersion(key.id, key.primary)).is_err(),
         enabled: key.enabled && destroyed.is_none(),
         etag: etag(state, key.revision),
         key_id: key.id.to_hex(),
-        destroy_time: destroyed.and_then(timestamp),
+        destroy_time: destroyed.and_then(|at| timestamp(at.wall)),
         receipts: Vec::new(),
         purpose: purpose(key.algorithm.purpose()).into(),
         labels: key.labels.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
         deletion_protection: key.deletion_protection,
         waiting_period: Some(duration(key.waiting_period)),
-        scheduled_destroy_time: key.scheduled_destruction.and_then(|scheduled| timestamp(scheduled.due)),
+        scheduled_destroy_time: key.scheduled_destruction.and_then(|scheduled| timestamp(scheduled.due.time(now))),
         min_version: key.min_version,
         destroy_scheduled_versions: Vec::new(),
         rotation_jitter: key
@@ -107,7 +108,7 @@ pub(crate) fn kmip_object(state: &State, key: &Key) -> Option<wire::KmipObject> 
         owner: object.owner.to_string(),
         identifier: object.identifier.clone(),
         names: object.names().collect(),
-        state: object.state(effective_time(state)).to_string(),
+        state: object.state(clock::now(state).wall).to_string(),
         length_bits: u32::try_from(bytes * 8).unwrap_or(u32::MAX),
         attributes: Vec::new(),
         initial_time: initial_seconds.and_then(|seconds| timestamp(types::Time(seconds.saturating_mul(1_000)))),
@@ -152,7 +153,7 @@ fn limits_to_wire(limits: UsageLimits) -> Option<wire::UsageLimits> {
 
 fn usage_to_wire(state: &State, key: &Key, version: u32) -> Option<wire::Usage> {
     let used = state.usage(&key.id, version).filter(|_| key.usage.is_counted())?;
-    Some(wire::Usage { uses: used.granted.uses, bytes: used.granted.bytes, start_time: timestamp(used.since) })
+    Some(wire::Usage { uses: used.granted.uses, bytes: used.granted.bytes, start_time: timestamp(used.since.wall) })
 }
 
 const fn cause(cause: RotationCause) -> wire::RotationCause {
@@ -174,14 +175,17 @@ pub(crate) fn version(
     number: u32,
     version: &KeyVersion,
 ) -> wire::KeyVersion {
+    let now = state.now();
     wire::KeyVersion {
         name: version_name(ns, name, number),
         version: number,
         state: effective_version_state(state, ns, version).into(),
-        create_time: timestamp(version.created),
+        create_time: timestamp(version.created.wall),
         cause: cause(version.cause).into(),
-        activate_time: version.activated.and_then(timestamp),
-        scheduled_destroy_time: version.scheduled_destruction().and_then(|scheduled| timestamp(scheduled.due)),
+        activate_time: version.activated.and_then(|at| timestamp(at.wall)),
+        scheduled_destroy_time: version
+            .scheduled_destruction()
+            .and_then(|scheduled| timestamp(scheduled.due.time(now))),
         usage: state.key(ns, name).and_then(|key| usage_to_wire(state, key, number)),
         activity: state.key(ns, name).map(|key| activity(state, &key.id, number, version)),
         origin: match version.origin {
@@ -201,8 +205,8 @@ fn activity(state: &State, key: &KeyId, number: u32, version: &KeyVersion) -> wi
         process_count: counted.process_count,
         rewrap_count: counted.rewrap_count,
         refused_count: counted.refusal_count,
-        last_protect_time: counted.last_protect_time.and_then(timestamp),
-        last_process_time: counted.last_needed_time.and_then(timestamp),
+        last_protect_time: counted.last_protect_time.and_then(|at| timestamp(at.time(state.now()))),
+        last_process_time: counted.last_needed_time.and_then(|at| timestamp(at.time(state.now()))),
         idle_start_time: timestamp(idle.since),
         idle_end_time: timestamp(idle.through.max(idle.since)),
     }

@@ -14,7 +14,7 @@ pub struct Record {
     /// limited to a namespace and details about another namespace were removed.
     #[prost(bytes = "vec", tag = "3")]
     pub leaf: ::prost::alloc::vec::Vec<u8>,
-    /// Time of the event: cluster time in the `cluster` log, and the node's clock in a node's log.
+    /// Time of the event: the cluster's time in the `cluster` log, and the node's clock in a node's log.
     #[prost(message, optional, tag = "4")]
     pub time: ::core::option::Option<::prost_types::Timestamp>,
     /// The caller, such as `operators/{name}`, `agents/{id}`, `nodes/{n}` or a SPIFFE ID.

@@ -391,7 +391,7 @@ pub struct Backup {
     /// Index of the last Raft log entry that the backup includes.
     #[prost(uint64, tag = "5")]
     pub index: u64,
-    /// Cluster time at that log entry.
+    /// The cluster's time at that log entry.
     #[prost(message, optional, tag = "6")]
     pub cluster_time: ::core::option::Option<::prost_types::Timestamp>,
     /// ID of the node that created the backup.
@@ -854,8 +854,7 @@ pub struct ClusterStatus {
     /// Raft commit index of the responding node.
     #[prost(uint64, tag = "8")]
     pub commit_index: u64,
-    /// Cluster time: the replicated clock that determines expirations and schedules. It follows the median of the nodes'
-    /// clocks.
+    /// The cluster's wall time, which follows the majority of the voters' clocks (docs/spec/time.md).
     #[prost(message, optional, tag = "9")]
     pub cluster_time: ::core::option::Option<::prost_types::Timestamp>,
     /// Current state machine version.
@@ -870,9 +869,6 @@ pub struct ClusterStatus {
     /// Previous, longer lease duration. Set only while a node may still hold a lease of that duration.
     #[prost(message, optional, tag = "21")]
     pub previous_lease_duration: ::core::option::Option<::prost_types::Duration>,
-    /// Set while a jump in cluster time is waiting for a majority of the nodes' clocks to agree with it.
-    #[prost(message, optional, tag = "22")]
-    pub pending_clock_jump: ::core::option::Option<PendingClockJump>,
     /// Admins whose access derives from RecoverOperator and has not been confirmed by another admin, at most 16.
     #[prost(message, repeated, tag = "23")]
     pub recovered_operators: ::prost::alloc::vec::Vec<Operator>,
@@ -882,13 +878,6 @@ pub struct ClusterStatus {
     /// The limits on agents, registration entries, role bindings and memory, and their use.
     #[prost(message, optional, tag = "30")]
     pub limits: ::core::option::Option<ClusterLimits>,
-    /// Set while a jump in cluster time is waiting for ConfirmTime or ResetTime. Scheduled destructions are paused until
-    /// then.
-    #[prost(message, optional, tag = "25")]
-    pub unconfirmed_clock_jump: ::core::option::Option<ClockJump>,
-    /// The time that most nodes' clocks show. Set only while it differs from `cluster_time` by more than 30 seconds.
-    #[prost(message, optional, tag = "60")]
-    pub clock_time: ::core::option::Option<::prost_types::Timestamp>,
     /// Human-readable warnings about the credentials and certificates that a person must renew, from 30 days before they
     /// expire until they are renewed, replaced or deleted. Those that the caller may not list are only counted.
     #[prost(string, repeated, tag = "26")]
@@ -972,37 +961,6 @@ pub struct Survival {
     /// Human-readable descriptions of what would be lost, and of what limits the cluster.
     #[prost(string, repeated, tag = "4")]
     pub risks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-/// One or more forward jumps in cluster time of more than one hour each.
-#[derive(Debug)]
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct ClockJump {
-    /// What `to_time` would be without the jumps.
-    #[prost(message, optional, tag = "1")]
-    pub from_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Cluster time after the last jump.
-    #[prost(message, optional, tag = "2")]
-    pub to_time: ::core::option::Option<::prost_types::Timestamp>,
-}
-/// A forward jump in cluster time that the cluster has not accepted yet. Scheduled rotations and cleanup are paused
-/// until a majority of the nodes' clocks has agreed with the new time for long enough.
-#[derive(Debug)]
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct PendingClockJump {
-    /// Cluster time before the jump.
-    #[prost(message, optional, tag = "1")]
-    pub from_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Cluster time after the jump.
-    #[prost(message, optional, tag = "2")]
-    pub to_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// How long a majority of the clocks has agreed with the new time.
-    #[prost(message, optional, tag = "3")]
-    pub agreed_duration: ::core::option::Option<::prost_types::Duration>,
-    /// How long they must agree before the jump is accepted.
-    #[prost(message, optional, tag = "4")]
-    pub required_duration: ::core::option::Option<::prost_types::Duration>,
 }
 /// Request for `ClusterService.SetLease`.
 #[derive(Debug)]
@@ -1090,55 +1048,6 @@ pub struct LimitUsage {
     /// How much of it is used.
     #[prost(uint32, tag = "2")]
     pub used: u32,
-}
-/// Request for `ClusterService.ResetTime`.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct ResetTimeRequest {
-    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
-    #[prost(string, tag = "1")]
-    pub request_id: ::prost::alloc::string::String,
-    /// If true, validates the request but changes nothing (AIP-163).
-    #[prost(bool, tag = "2")]
-    pub validate_only: bool,
-    /// If true, sets cluster time back by more than an hour even if no recent jump explains the difference.
-    #[prost(bool, tag = "3")]
-    pub force: bool,
-}
-/// Response for `ClusterService.ResetTime`.
-#[derive(Debug)]
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct ResetTimeResponse {
-    /// Cluster time after the reset.
-    #[prost(message, optional, tag = "1")]
-    pub cluster_time: ::core::option::Option<::prost_types::Timestamp>,
-}
-/// Request for `ClusterService.ConfirmTime`.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct ConfirmTimeRequest {
-    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
-    #[prost(string, tag = "1")]
-    pub request_id: ::prost::alloc::string::String,
-    /// Required. Value of `clock_time` from GetStatus if it is set, and otherwise of `unconfirmed_clock_jump.to_time`.
-    /// This prevents confirming a later jump that the caller has not reviewed.
-    #[prost(message, optional, tag = "2")]
-    pub to_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// If true, validates the request but changes nothing (AIP-163).
-    #[prost(bool, tag = "3")]
-    pub validate_only: bool,
-}
-/// Response for `ClusterService.ConfirmTime`.
-#[derive(Debug)]
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct ConfirmTimeResponse {
-    /// Current cluster time.
-    #[prost(message, optional, tag = "1")]
-    pub cluster_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// The status of one node.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1958,24 +1867,6 @@ pub struct RecoverOperatorRequest {
     #[prost(string, tag = "6")]
     pub request_id: ::prost::alloc::string::String,
 }
-/// Request for `SealService.RecoverTime`.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RecoverTimeRequest {
-    /// Passphrase of a `passphrase` seal. Never stored or logged. For a seal that needs no input, leave both this field and
-    /// `shares` empty.
-    #[prost(bytes = "vec", tag = "1")]
-    pub passphrase: ::prost::alloc::vec::Vec<u8>,
-    /// Shares of a `shamir` seal, at least as many as its threshold. Never stored or logged.
-    #[prost(string, repeated, tag = "2")]
-    pub shares: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
-    #[prost(string, tag = "3")]
-    pub request_id: ::prost::alloc::string::String,
-    /// If true, sets cluster time back by more than an hour even if no recent jump explains the difference.
-    #[prost(bool, tag = "4")]
-    pub force: bool,
-}
 /// Response for `SealService.RecoverOperator`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2146,10 +2037,6 @@ crate::rpc::method!(
     ClusterLimits
 );
 crate::rpc::method!(
-    Unary, "/chancery.cluster.v1.ClusterService/ResetTime", ResetTimeRequest,
-    ResetTimeResponse
-);
-crate::rpc::method!(
     Unary, "/chancery.cluster.v1.ClusterService/WhoAmI", WhoAmIRequest, WhoAmIResponse
 );
 crate::rpc::method!(
@@ -2174,10 +2061,6 @@ crate::rpc::method!(
 );
 crate::rpc::method!(
     Unary, "/chancery.cluster.v1.ClusterService/Upgrade", UpgradeRequest, UpgradeResponse
-);
-crate::rpc::method!(
-    Unary, "/chancery.cluster.v1.ClusterService/ConfirmTime", ConfirmTimeRequest,
-    ConfirmTimeResponse
 );
 crate::rpc::method!(
     Unary, "/chancery.cluster.v1.SealService/Unseal", UnsealRequest, SealStatus
@@ -2209,10 +2092,6 @@ crate::rpc::method!(
 crate::rpc::method!(
     Unary, "/chancery.cluster.v1.SealService/RecoverOperator", RecoverOperatorRequest,
     RecoverOperatorResponse
-);
-crate::rpc::method!(
-    Unary, "/chancery.cluster.v1.SealService/RecoverTime", RecoverTimeRequest,
-    ResetTimeResponse
 );
 crate::rpc::method!(
     Unary, "/chancery.cluster.v1.SealService/SetPeerUnseal", SetPeerUnsealRequest,
@@ -2710,17 +2589,6 @@ impl ::core::fmt::Debug for RecoverOperatorRequest {
             .field("passphrase", &::core::format_args!("<{} bytes>", self.passphrase.len()))
             .field("shares", &::core::format_args!("<redacted>"))
             .field("request_id", &self.request_id)
-            .finish()
-    }
-}
-/// Redacts fields marked `debug_redact`, showing at most their length.
-impl ::core::fmt::Debug for RecoverTimeRequest {
-    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-        f.debug_struct("RecoverTimeRequest")
-            .field("passphrase", &::core::format_args!("<{} bytes>", self.passphrase.len()))
-            .field("shares", &::core::format_args!("<redacted>"))
-            .field("request_id", &self.request_id)
-            .field("force", &self.force)
             .finish()
     }
 }

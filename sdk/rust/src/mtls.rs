@@ -123,7 +123,7 @@ mod tests {
     use crypto::sign::P256Signer;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
-    use types::{NamespaceName, NodeId, Revision, TrustDomain};
+    use types::{Moment, NamespaceName, NodeId, Revision, TrustDomain};
 
     use super::*;
 
@@ -143,8 +143,8 @@ mod tests {
             let jwt_key = P256Signer::generate().public_point();
             let mut authority =
                 Authority::generated(NodeId(1), linted.into_der(), jwt_key, &domain, clock::now()).expect("lints");
-            authority.advance(Step::Publish, clock::now(), 1).expect("published");
-            authority.advance(Step::Activate, clock::now(), 1).expect("active");
+            authority.advance(Step::Publish, Moment::start(clock::now()), 1).expect("published");
+            authority.advance(Step::Activate, Moment::start(clock::now()), 1).expect("active");
             Self(domain, authority, signer)
         }
 
@@ -154,7 +154,7 @@ mod tests {
             let grant =
                 NamespaceGrant { trust_domain: domain, namespace: &namespace, path_prefixes: &[], dns_suffixes: &[] };
             let spec = EntrySpec::new(&id(name), Parent::AnyAgent, [Selector::UnixUid(1).into()]);
-            let entry = Entry::new(spec, grant, clock::now(), Revision(1)).expect("valid entry");
+            let entry = Entry::new(spec, grant, Moment::start(clock::now()), Revision(1)).expect("valid entry");
             let key = P256Signer::generate();
             let request = ca::certificate_request(&key).expect("create CSR");
             let requested = RequestedKey::from_csr(&request).expect("valid CSR");

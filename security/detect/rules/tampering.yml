@@ -110,14 +110,14 @@ chancery.summary: '{subject} called {method} on {target}, which lifts a complian
 ---
 title: Tampering with controls
 id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f06
-description: Audit records are given up, or cluster time is set back.
+description: Audit records are given up.
 status: stable
 tags: [attack.defense-evasion, attack.t1070]
 logsource:
   product: chancery
 detection:
   change:
-    api.operation: [AuditService.AcceptGap, ClusterService.ResetTime, SealService.RecoverTime]
+    api.operation: AuditService.AcceptGap
     outcome: allow
   removal:
     api.operation: ClusterService.RemoveNode

@@ -35,8 +35,7 @@ mod tests {
     use super::*;
 
     /// These work only on the admin socket, which does not serve HTTP.
-    const WITHOUT_HTTP: [&str; 4] =
-        ["ClusterService.Init", "RecoveryService.GetPins", "SealService.RecoverOperator", "SealService.RecoverTime"];
+    const WITHOUT_HTTP: [&str; 3] = ["ClusterService.Init", "RecoveryService.GetPins", "SealService.RecoverOperator"];
 
     #[test]
     fn registry_matches_proto_files() {

@@ -5,15 +5,14 @@
 use std::time::Instant;
 
 use cluster_service::clones::CloneDetector;
-use kernel::common::clock::ClockReading;
 use kernel::common::health_metrics::Expiry;
 use kernel::common::metrics::{Metrics, set_gauge};
 use kernel::node::Node;
 use kernel::node::authority::active_authority;
 use kernel::node::disks::Disk;
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{StateView, UnsealedNode};
 use state::{ExpiryKind, State};
-use types::{NodeId, Time};
+use types::{Moment, NodeId};
 
 use crate::features::FEATURES;
 
@@ -55,7 +54,7 @@ pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
         let state = unsealed.state();
         sample_cluster(&node.metrics, &unsealed, &state);
         expiries.extend(node.certificates.expiries());
-        expiries.extend(state_expiries(&state, unsealed.node, effective_time(&state)));
+        expiries.extend(state_expiries(&state, unsealed.node, state.now()));
     } else {
         let leader = &node.metrics.leader;
         let lease = &node.metrics.lease;
@@ -73,7 +72,7 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
     let leader = unsealed.active_leader();
     metrics.leader.set(i64::from(unsealed.is_leader() && leader.is_some()));
     set_gauge(&metrics.applied, status.applied.unwrap_or(0));
-    metrics.lease.set(i64::from(unsealed.lease.check(ClockReading::now()).is_ok()));
+    metrics.lease.set(i64::from(unsealed.check_serving().is_ok()));
     set_gauge(&metrics.audit_records, unsealed.audit_head().size);
     metrics.audit_sync_deferred.set(i64::from(state.defers_audit_sync()));
     let comparisons = state.hash_comparisons();
@@ -86,11 +85,10 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
     set_gauge(&health.replication_lag, status.lag.values().flatten().copied().max().unwrap_or(0));
     set_gauge(&health.tenant_memory_bytes, state.total_memory());
     health.tenant_memory_limit_bytes.set(i64::from(state.limits().memory_mib) << 20);
-    health.clock_jump_unconfirmed.set(i64::from(state.unconfirmed_clock_jump().is_some()));
     let (namespaces, providers) = state.quarantine_counts();
     set_gauge(&health.restore_quarantined, (namespaces + providers) as u64);
     health.recovery_unfinished.set(i64::from(state.unfinished_recovery().is_some()));
-    health.external_sync_stopped.set(i64::from(state.external_sync_warning(effective_time(state)).is_some()));
+    health.external_sync_stopped.set(i64::from(state.external_sync_warning(state.now()).is_some()));
     for (kind, count) in [
         ("federation", state.federations().filter(|(_, row)| row.fetch_error.is_some()).count()),
         ("identity_provider", state.identity_providers().filter(|(_, row)| row.fetch_error.is_some()).count()),
@@ -102,7 +100,7 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
 
 /// Returns the expiry times in the state. The metrics port has no authentication, so the labels name no person, host
 /// or workload.
-fn state_expiries(state: &State, node: NodeId, now: Time) -> impl Iterator<Item = Expiry> {
+fn state_expiries(state: &State, node: NodeId, now: Moment) -> impl Iterator<Item = Expiry> {
     let items = state.expiries(now).into_iter().map(|item| {
         let has_name = !matches!(
             item.kind,

@@ -25,6 +25,7 @@ pub use cluster_service::lifecycle::join_socket::{JOIN_ACCEPTED, JOIN_SOCKET};
 pub use cluster_service::lifecycle::unseal_failure::find_damage;
 pub use cluster_service::lifecycle::{quorum_recovery, restore};
 pub use config::{self, Config};
+pub use kernel::common::clock::is_unset as is_clock_unset;
 pub use kernel::common::damage::Damage;
 pub use kernel::common::node_file::{belongs_to_a_cluster, has_halted};
 pub use run::{RunError, run};

@@ -17,6 +17,7 @@ use cluster_service::seal::SealStore;
 use cluster_service::status::hello_response;
 use cluster_service::{key_transfer, peer_discovery};
 use futures::stream::{BoxStream, StreamExt as _};
+use kernel::common::clock;
 use kernel::common::grpc_status::status;
 use kernel::node::audit_logs::AuditLogs;
 use kernel::node::fence::LeaseGrant;
@@ -30,7 +31,7 @@ use proto::member::v1 as wire;
 use proto::member::v1::member_service_server::MemberService;
 use raft::PeerInfo;
 use security_service::detection::checkpoint;
-use state::{ClusterCommand, Command, IdempotencyKey, OperatorCommand};
+use state::{Command, IdempotencyKey, OperatorCommand};
 use tonic::{Request, Response, Status};
 use types::{Action, ClusterId, Millis, NodeId, Principal, Reason, Refusal, RootId};
 
@@ -91,7 +92,7 @@ impl PeerService {
         let (unsealed, peer_id) = self.identify_peer(request)?;
         let state = unsealed.fresh_state().await?;
         let admitted = state.node(peer_id).map(|node| node.admitted).ok_or_else(unknown_peer)?;
-        let recent = state.time() < admitted.after(ROOT_KEY_RELEASE_WINDOW);
+        let recent = !admitted.at_most(ROOT_KEY_RELEASE_WINDOW).has_passed(clock::now(&state));
         // A node that has committed a node report already has the root key, and must not get it again through this
         // call.
         let has_reported = state.report(peer_id).is_some();
@@ -215,7 +216,7 @@ impl PeerService {
         let command: Command = state::codec::decode_command(&command).map_err(undecodable)?;
         command.check_proposable_by(peer_id)?;
         let proposal = match command {
-            Command::Operator(OperatorCommand::Recover { .. }) | Command::Cluster(ClusterCommand::RecoverTime(_)) => {
+            Command::Operator(OperatorCommand::Recover { .. }) => {
                 let request: IdempotencyKey = state::codec::decode_idempotency_key(&request).map_err(undecodable)?;
                 unsealed.seal_holder_proposal(command, request)
             }

@@ -10,7 +10,6 @@
 
 mod audit_handover;
 pub mod backup;
-mod clock_reports;
 pub mod clones;
 mod controllers;
 mod handlers;

@@ -2,13 +2,12 @@
 
 use std::time::Instant;
 
-use kernel::common::clock::ClockReading;
 use kernel::node::authority::signing_nodes;
 use kernel::node::unsealed::UnsealedNode;
 use kernel::node::{Node, Phase};
 use proto::member::v1 as wire;
 use raft::Role;
-use state::{ClockSample, NodeReport};
+use state::NodeReport;
 
 use crate::backup::segment::keys_sha256;
 use crate::backup::self_test::SelfTestWarning;
@@ -96,23 +95,22 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
 }
 
 /// Builds this node's report: its clock, audit log head, API address and supported features.
-pub(crate) fn build_node_report(node: &Node, unsealed: &UnsealedNode) -> (NodeReport, ClockSample) {
-    let (sample, steady) = unsealed.clocks_to_report();
+pub(crate) fn build_node_report(node: &Node, unsealed: &UnsealedNode) -> NodeReport {
+    let clock = kernel::common::clock::wall();
     // Read the clock first, so that the audit log head covers every request served up to that time, except
     // those whose sync is deferred. A caller that needs those too calls `sync_audit` first.
     let head = unsealed.audit_head();
-    let report = NodeReport {
+    NodeReport {
         node: unsealed.node,
-        clock: sample.wall,
-        steady,
+        clock,
+        is_clock_unset: kernel::common::clock::is_unset(clock),
         audit_size: head.size,
         audit_root: head.root.0,
         api_address: node.api_address.clone(),
         max_version: node.config.versions.newest,
         serves_bundle: node.config.web.listen.is_some(),
         state_hash: unsealed.state().hash_checkpoint(),
-    };
-    (report, sample)
+    }
 }
 
 /// Returns a hash of the recipients of this node's backups, in any order. Empty if the node has no destination.
@@ -123,7 +121,7 @@ fn backup_recipients_sha256(node: &Node) -> Vec<u8> {
 
 /// Returns the nodes that can sign certificates for this node. Empty if this node cannot serve.
 fn signers(unsealed: &UnsealedNode) -> Vec<u64> {
-    if unsealed.lease.check(ClockReading::now()).is_err() || unsealed.check_audit_writable().is_err() {
+    if unsealed.check_serving().is_err() || unsealed.check_audit_writable().is_err() {
         return Vec::new();
     }
     signing_nodes(unsealed).into_iter().map(|node| node.0).collect()

@@ -37,7 +37,7 @@
 //! | `namespaces` | Creating, changing and destroying namespaces |
 //! | `compromise` | Replacing the cluster's secrets after a node was compromised |
 //! | `backup` | Restoring and copying, and the generations that restores start |
-//! | `cluster` | Initialization, nodes, cluster time, the version, leases and limits |
+//! | `cluster` | Initialization, nodes, time, the version, leases and limits |
 //!
 //! # Making a change
 //!
@@ -45,8 +45,8 @@
 //!
 //! - **A command:** add the variant to its file in `model`. Then add an arm to `describe`, an arm to `apply` and the
 //!   handler to its file in `areas`.
-//! - **A table:** add one line to `store/schema.rs`. If it has an index, write to it in `store/write.rs`. Say in
-//!   `areas/cluster/rewind/rows.rs` what the times in its rows mean.
+//! - **A table:** add one line to `store/schema.rs`. If it has an index, write to it in `store/write.rs`. Store its
+//!   deadlines as the types of [`types::deadline`].
 //! - **A new enum of commands:** add one line each to `model/command.rs` and `areas/mod.rs`.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -75,7 +75,6 @@ pub use areas::protection::Copies;
 pub use areas::security::simulator::{ResponseSimulator, SimulatedCluster};
 pub use engine::divergence::{Comparison, HashMonitor};
 pub use engine::plan_check::PlanCheck;
-pub use engine::steady_clock::SteadyClock;
 pub use engine::versions::{SupportedVersions, UnsupportedVersion};
 pub use model::{
     AccessTokenCommand, AccessTokenKind, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
@@ -85,14 +84,13 @@ pub use model::{
     NodeChange, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome, PeerUnsealCommand, PolicyCommand,
     PostureCommand, Proposal, PruneCause, ROOT_EPOCH_FIRST, Reply, RequestOrigin, RevocationAction, RevocationCommand,
     RoleCommand, RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, TokenGrant, TokenOrigin,
-    UsageCommand, VERSION_NEWEST, VERSION_OLDEST, Validation,
+    Uptime, UsageCommand, VERSION_NEWEST, VERSION_OLDEST, Validation,
 };
 pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
 pub use model::{Ancestry, GenerationMarker, LogPosition, WriterId};
 pub use model::{ApprovalStep, PlannedCommand, RequesterKind};
 pub use model::{BudgetLease, LostRange};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
-pub use model::{ClockOffset, ClockSample, ClockStatus, SteadyTime};
 pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{CompromiseCommand, KeyReplacement, NewCopy, ReplacedKey};
 pub use model::{Durability, MaterialId, Placement, ProtectionCommand, StoredSegment};
@@ -109,12 +107,11 @@ pub mod rows {
     pub use crate::model::{AccessItem, Creators, Mount, MountKind, MountSettings};
     pub use crate::model::{
         AccessToken, ActivityCoverage, ActivityCursor, Admission, Agent, Alias, ApiRoot, ApiTls, ApprovalRules,
-        Attestor, AuditLog, AuditSink, ClockJump, CloseCause, ClosedLog, Cluster, Destruction, ErasureReport,
-        Federation, GenerationHistory, Group, IdempotencyRecord, IdentityProvider, LastUse, Namespace,
-        NamespaceLifecycle, NamespaceSettings, Node, Operator, PeerUnseal, PendingChange, PendingClockJump,
-        PolicyDocument, PolicySet, Progress, Quarantine, QuarantineReason, Recovery, RemovedNode, Report, RoleGrant,
-        RootKeys, ScimGroup, ScimUser, Settings, Signals, Signature, StagedRoot, SvidRevocation, Token, UnsealGrant,
-        Version,
+        Attestor, AuditLog, AuditSink, CloseCause, ClosedLog, Cluster, Destruction, ErasureReport, Federation,
+        GenerationHistory, Group, IdempotencyRecord, IdentityProvider, LastUse, Namespace, NamespaceLifecycle,
+        NamespaceSettings, Node, Operator, PeerUnseal, PendingChange, PolicyDocument, PolicySet, Progress, Quarantine,
+        QuarantineReason, Recovery, RemovedNode, Report, RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals,
+        Signature, StagedRoot, SvidRevocation, Token, UnsealGrant, Version,
     };
     pub use crate::model::{
         AcmeAccount, AcmeAccountStatus, AcmeAuthorization, AcmeChallenge, AcmeChallengeState, AcmeKey, AcmeKeySettings,

@@ -70,7 +70,7 @@ pub const CLUSTER_LIMIT_MAX: u32 = 10_000_000;
 pub const BINDING_LABELS_MAX: usize = 8;
 /// A voter may obtain the root key from a peer if it has been offline for less than this.
 pub const PEER_UNSEAL_WINDOW: Millis = Millis::from_hours(1);
-/// How long an admin's unseal grant stays valid, by both cluster time and the leader's clock.
+/// How long an admin's unseal grant stays valid.
 pub const PEER_UNSEAL_GRANT_TTL: Millis = Millis::from_hours(1);
 /// Minimum time between two root key transfers to the same voter.
 pub const PEER_UNSEAL_COOLDOWN: Millis = Millis::from_secs(10);
@@ -122,17 +122,6 @@ pub const IMPORTED_REVOCATIONS_MAX: usize = 500_000;
 pub const REQUEST_IDS_MAX: usize = 100_000;
 /// How long the result of a request is kept for its retries, and how long an evicted request ID is refused.
 pub const IDEMPOTENCY_RETENTION: Millis = Millis::from_hours(24);
-
-/// Largest jump in cluster time that is accepted immediately. A larger jump is pending until it is accepted, and
-/// meanwhile triggers no destruction, rotation or cleanup.
-pub const CLOCK_JUMP_MAX: Millis = Millis::from_hours(1);
-/// A node agrees with cluster time if its clock is within this tolerance. One node report also counts for at most this
-/// long toward [`CLOCK_AGREEMENT_PERIOD`].
-pub const CLOCK_AGREEMENT_TOLERANCE: Millis = Millis::from_secs(60);
-/// How long after an unconfirmed clock jump rows are kept that would not have expired without it.
-pub const CLOCK_JUMP_DOUBT_PERIOD: Millis = Millis::from_days(30);
-/// Shortest interval between two forward steps of the wall clocks that cluster time follows without an admin.
-pub const CLOCK_STEP_INTERVAL_MIN: Millis = Millis::from_hours(12);
 
 /// Time within which a change must be approved and executed.
 pub const APPROVAL_TTL: Millis = Millis::from_hours(24);

@@ -204,19 +204,9 @@ class Cluster:
         raise AssertionError(f"no CA in the bundle signed this certificate:\n{certificate}")
 
     def set_clock_offset(self, seconds):
-        """Moves the wall clock of every process, running or not. Running nodes do not adopt it by themselves."""
+        """Moves the wall clock of every process. A node is not ready if that is before the date of its build."""
         (self.directory / "clock.new").write_text(f"{seconds:+}")
         (self.directory / "clock.new").rename(self.directory / "clock")
-
-    def confirm_time(self):
-        """Makes running nodes adopt wall clocks that `set_clock_offset` has moved ahead."""
-
-        def is_adopted():
-            # This does nothing until a majority of the nodes has reported the new time.
-            self.cli("cluster", "confirm-time")
-            return all(abs(node.metric("clock_skew_seconds")) < 5 for node in self.nodes)
-
-        wait_for("the cluster to adopt its clocks", is_adopted)
 
     def write(self, name, text):
         """Writes a file in the cluster's directory and returns its path."""

@@ -115,10 +115,11 @@ def bench():
 
 
 def baseline_programs():
-    """The program of each release in tests/baseline, or only CHANCERY_BASELINE_BIN if that is set."""
+    """The program of each release from 0.3.0 on in tests/baseline, or only CHANCERY_BASELINE_BIN if that is set."""
     if "CHANCERY_BASELINE_BIN" in os.environ:
         return [require(os.environ["CHANCERY_BASELINE_BIN"])]
-    return [_build_commit(path.read_text().strip()) for path in sorted(BASELINES.glob("release-*/COMMIT"))]
+    commits = [path for path in sorted(BASELINES.glob("release-*/COMMIT")) if path.parent.name != "release-0.2.0"]
+    return [_build_commit(path.read_text().strip()) for path in commits]
 
 
 def next_version_program():

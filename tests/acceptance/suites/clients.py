@@ -54,25 +54,27 @@ class CaFile(unittest.TestCase):
                 verify_with_grpcurl(cluster.nodes[0], bundle)
 
     def test_verifies_every_node_after_400_days(self):
-        # libfaketime cannot change the clock of a Go program, so the cluster starts in the past and moves to today.
-        with Cluster(clock_offset=-400 * DAY) as cluster:
+        # libfaketime cannot change the clock of a Go program, so grpcurl takes no part.
+        with Cluster(clock_offset=0) as cluster:
             cluster.form()
             ca_file = cluster.write("ca.pem", cluster.cli("ca", "root"))
             cluster.add_history()
+            later = tools.faketime_environment(cluster.write("later", "+400d"))
+            verify = lambda node: verify_with_openssl(node, ca_file, env=later)
             for node in cluster.nodes:
-                verify_with_openssl(node, ca_file, env=cluster.env)
+                verify_with_openssl(node, ca_file)
                 with self.assertRaisesRegex(CommandFailed, "expired"):
-                    verify_with_openssl(node, ca_file)
+                    verify(node)
 
             step("stop the cluster for 400 days")
             for node in cluster.nodes:
                 node.process.stop()
-            cluster.set_clock_offset(0)
+            cluster.set_clock_offset(400 * DAY)
             for node in cluster.nodes:
                 node.start()
             for node in cluster.nodes:
-                wait_for(f"{node} to renew its certificate", lambda: verify_node(node, ca_file) or True, timeout=30)
-            cluster.on_ready = lambda node: verify_node(node, ca_file)
+                wait_for(f"{node} to renew its certificate", lambda: verify(node) or True, timeout=30)
+            cluster.on_ready = verify
             for node in cluster.nodes:
                 node.wait_until_ready()
             step("restart a voter and the learner")

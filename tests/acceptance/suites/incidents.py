@@ -237,7 +237,7 @@ class Disks(IncidentCase):
                 self.assertRegex(node.readiness(), reason)
                 self.assertRegex(self.output("cluster", "status"), f"(?s)2 of 3.*{reason}|{reason}.*2 of 3")
                 self.assertRegex(self.doctor(node), f"FAIL +node .*{reason}")
-                self.alert("NodeNotReady", node, reason).says("If a disk is hung, repair the device")
+                self.alert("NodeNotReady", node, reason).says("Repair the device or the mount")
                 hung = tuple(disk for label, disk in DISKS.items() if node.metric(f'disk_hung{{disk="{label}"}}'))
                 self.assertEqual(hung, disks)
                 # Clients that know every node are served.
@@ -272,7 +272,7 @@ class Destination(IncidentCase):
         cluster.config = cluster.backup_config(every="1m", site="offsite")
         super().prepare()
 
-    @proves("ProtectionStalled", "BackupDestinationFailing", "CannotSurviveLoss", "KeyRotationOverdue")
+    @proves("ProtectionStalled", "BackupFailing", "CannotSurviveLoss", "KeyRotationOverdue")
     def test_keys_keep_working_if_the_destination_hangs(self):
         cluster = self.cluster
         cluster.cli("key", "create", "leaked")
@@ -281,7 +281,7 @@ class Destination(IncidentCase):
             for change in (["disable", "leaked"], ["create", "refused"]):
                 self.assertIn("PROTECTION_PENDING", self.output("key", *change, "--timeout", "10s"))
             self.alert("ProtectionStalled", None, "nothing can be protected").says("catches up by itself")
-            runbook = self.alert("BackupDestinationFailing", cluster.leader(), "the backup destination fails on")
+            runbook = self.alert("BackupFailing", None, "the backup destination fails on", node=cluster.leader())
             self.alert("CannotSurviveLoss", None, "cannot survive the loss of site", labels={"loss": "site"})
             # A new leader must first try the destination itself.
             wait_for("`doctor`", lambda: re.search("(?s)FAIL +backups.*FAIL +sites", self.doctor(cluster.leader())))
@@ -295,22 +295,22 @@ class Destination(IncidentCase):
             runbook.says("The leader then rotates the keys by itself")
         cluster.cli("key", "create", "accepted")
 
-    @proves("BackupOld")
+    @proves("BackupFailing")
     def test_failing_backups(self):
         leader = self.cluster.leader()
         with unusable(self.cluster.backups):
-            runbook = self.alert("BackupOld", None, "destination is failing", node=leader)
-            self.assertRegex(self.doctor(leader), "FAIL +backups")
+            runbook = self.alert("BackupFailing", None, "destination is failing", node=leader)
+            wait_for("`doctor`", lambda: re.search("FAIL +backups", self.doctor(leader)))
             self.assertRegex(self.output("backup", "list"), "cannot read the backup destination.*PRECONDITION_FAILED")
             runbook.fix("chancery backup create --out cluster.chybackup")
 
 
 class Nodes(IncidentCase):
-    @proves("NoLeader", "NoNodeReady", "TargetDown")
+    @proves("ClusterUnavailable", "TargetDown")
     def test_follower_survives_alone(self):
         self.lose_quorum(self.followers()[0])
 
-    @proves("NoLeader", "NoNodeReady", "TargetDown")
+    @proves("ClusterUnavailable", "TargetDown")
     def test_leader_survives_alone(self):
         self.lose_quorum(self.cluster.leader())
 
@@ -325,11 +325,11 @@ class Nodes(IncidentCase):
         self.scrape()
         self.assert_logged(leader, f"responds to this leader again[^\n]*{lost}")
 
-    @proves("NodeSealed")
+    @proves("NodeNotReady")
     def test_sealed_node(self):
         node = self.cluster.leader()
         self.cluster.cli("seal", "seal", "--socket", node.data / "admin.sock")
-        runbook = self.alert("NodeSealed", node, f"{node} .*sealed")
+        runbook = self.alert("NodeNotReady", node, f"(?s)Next step: chancery seal unseal.*{node} [^\n]*sealed")
         self.assertEqual((node.metric("raft_leader"), node.metric("node_lease")), (0, 0))
         runbook.fix("chancery seal unseal --socket /var/lib/chancery/admin.sock")
 
@@ -358,15 +358,16 @@ class Nodes(IncidentCase):
         self.assertRegex("".join(map(self.log, self.cluster.nodes)), "started an election")
         self.assertNotIn("is hung", "".join(map(self.log, self.cluster.nodes)))
 
-    @proves("ClockSkew")
+    @proves("NodeNotReady")
     def test_wrong_clock(self):
-        node, clock = self.followers()[0], self.cluster.write("skew", "+20")
+        node, clock = self.followers()[0], self.cluster.write("skew", "+0")
         node.env = tools.faketime_environment(clock)
         node.restart()
         node.env = {}
-        self.alert("ClockSkew", node, r"WARN +clock +\d+s from").says("It needs no restart")
+        self.cluster.write("skew.new", "+7200").rename(clock)
+        self.alert("NodeNotReady", node, "(?s)FAIL +clock.*Next step: synchronize").says("It needs no restart")
         self.cluster.write("skew.new", "+0").rename(clock)
-        self.wait_until_silent({"ChanceryClockSkew"})
+        self.wait_until_silent({"ChanceryNodeNotReady"})
         node.restart()
 
     def lose_quorum(self, survivor):
@@ -377,9 +378,11 @@ class Nodes(IncidentCase):
             wait_for("the metric", lambda: survivor.metric("raft_has_leader") == 0, timeout=20)
             self.assertEqual(survivor.metric("raft_leader"), 0)
             self.assertRegex(self.doctor(survivor), "FAIL +node")
-            runbook = self.alert("NoLeader", None, "(?s)no quorum: 1 of 3.*this node has had no leader", node=survivor)
+            shows = "(?s)Next step: start and unseal.*no quorum: 1 of 3.*this node has had no leader"
+            runbook = self.alert("ClusterUnavailable", None, shows, node=survivor)
             self.alert("TargetDown", lost[0], "inactive")
-            self.alert("NoNodeReady", None, "lost contact with the leader", node=survivor)
+            wait_for("the lease to expire", lambda: "lost contact with the leader" in survivor.readiness())
+            self.assert_logged(survivor, "this node is not ready")
             runbook.says("Start and unseal the missing voters")
         finally:
             for node in lost:
@@ -588,7 +591,7 @@ class Restarts(IncidentCase):
         super().prepare()
         cls.cluster.cli("entry", "create", "web", "--parent", "agents/-", "--selector", "unix:uid:0", "--ttl", "1m")
 
-    @proves("AgentDisconnected", "AgentNotServing", "RenewalStuck", "NoNodeReady", "AuditRecordsMissing")
+    @proves("AgentDisconnected", "AgentNotServing", "RenewalStuck", "ClusterUnavailable", "AuditRecordsMissing")
     def test_all_nodes_stop_and_two_lose_audit_files(self):
         files = [{"directory": self.cluster.directory / "web", "user": "0"}]
         host, host_options = self.add_agent("host", files=files)
@@ -602,7 +605,7 @@ class Restarts(IncidentCase):
         for node in self.cluster.nodes:
             node.process.kill()
 
-        self.alert("NoNodeReady", None, "failed on 3 of 3 nodes").says("If they do not respond")
+        self.alert("ClusterUnavailable", None, "failed on 3 of 3 nodes").says("For a node that does not respond")
         self.alert("AgentDisconnected", host, "no node responded", **host_options).says("reconnects by itself")
         self.alert("AgentNotServing", proxy, "mesh_policy_current 0", **proxy_options)
         self.alert("RenewalStuck", host, "renewal_overdue 1", **host_options).says("If the agent is disconnected")
@@ -627,7 +630,7 @@ class Restarts(IncidentCase):
         self.alert("SvidIssuerNotSigning", None, "renew the issuer").fix("chancery ca bundle root delete")
         cluster.cli("ca", "issuer", "delete", "svids")
 
-    @proves("AuditBudgetAlmostFull", "BackupOld", from_the_start=["BackupOld"])
+    @proves("AuditBudgetAlmostFull", "BackupFailing", from_the_start=["BackupFailing"])
     def test_flooded_audit_log_and_no_backup_schedule(self):
         cluster, node = self.cluster, self.cluster.nodes[0]
         limits = [f"--limit={each}_audience_bytes_per_second=unlimited" for each in ("principal", "namespace")]
@@ -639,7 +642,7 @@ class Restarts(IncidentCase):
         cluster.agents["flooder"].stop()
         runbook = self.alert("AuditBudgetAlmostFull", node, "(?s)of its 4 MiB budget.*agents/flooder")
         runbook.says("raise `audit.max_size`")
-        self.alert("BackupOld", None, "has no backup destination").says("If none are scheduled")
+        self.alert("BackupFailing", None, "has no backup destination").says("Set up backups")
         cluster.config = 'audit.max_size = "64MiB"\n' + cluster.backup_config()
         self.restart_all()
 
@@ -772,7 +775,7 @@ class Corruption(IncidentCase):
 class Files(IncidentCase):
     """A node's data directory is damaged or copied, and the node is replaced."""
 
-    @proves("NodeDamaged")
+    @proves("NodeNotReady")
     def test_flipped_bit_in_the_raft_log(self):
         node, reason = self.followers()[0], "damaged: its Raft log is corrupt"
         self.cluster.cli("seal", "seal", "--socket", node.data / "admin.sock")
@@ -781,9 +784,10 @@ class Files(IncidentCase):
             os.pwrite(log.fileno(), bytes([os.pread(log.fileno(), 1, 20)[0] ^ 1]), 20)
         self.assertRegex(self.output("seal", "unseal", "--socket", node.data / "admin.sock"), reason)
         doctor, status = f"FAIL +files[^\n]*{reason}", f"\n{node} [^\n]* damaged +[^\n]*{reason}"
-        runbook = self.alert("NodeDamaged", node, f"(?s){doctor}.*{status}")
+        self.alert("NodeNotReady", node, f"(?s){doctor}.*Next step: replace the node.*{status}").says("#node-damaged")
+        runbook = Runbook(self.cluster, "Node damaged", node, page="docs/runbooks/README.md")
+        self.assertRegex(runbook.diagnose(), doctor)
         self.assertRegex(node.readiness(), f"{reason}.*cluster replace")
-        self.wait_until_silent({"ChanceryNodeSealed"})
         step("a node that unseals itself exits, and `doctor` says why")
         node.process.stop()
         node.start()
@@ -815,7 +819,7 @@ class Files(IncidentCase):
 
 
 class Clocks(IncidentCase):
-    @proves("ClocksDisagree", "ClockJumpUnconfirmed")
+    @proves("ClocksDisagree")
     def test_all_nodes_start_two_hours_ahead(self):
         nodes, clock = self.cluster.nodes, self.cluster.write("skew", "+7200")
         for node in nodes:
@@ -823,16 +827,8 @@ class Clocks(IncidentCase):
         for node in nodes:
             node.env = tools.faketime_environment(clock)
             node.start()
-        self.alert("ClockJumpUnconfirmed", None, "confirm-time").says("Otherwise correct the clocks")
-        runbook = self.alert("ClocksDisagree", None, "reset-time")
+        self.alert("ClocksDisagree", None, r"time: \d{4}-").says("The cluster recovers by itself")
         self.cluster.write("skew.new", "+0").rename(clock)
-        wait_for("the nodes to notice", lambda: all(node.metric("clock_skew_seconds") < -7000 for node in nodes))
-
-        def is_reset():
-            runbook.fix("chancery cluster reset-time")
-            return all(abs(node.metric("time_seconds") - time.time()) < 30 for node in nodes)
-
-        wait_for("the reset", is_reset)
 
 
 class Compromise(IncidentCase):

@@ -61,7 +61,6 @@ class FailedBackup(unittest.TestCase):
             step("the destination fails, while the first backup is less than two intervals old")
             with unusable(cluster.backups):
                 cluster.set_clock_offset(21 * 60)
-                cluster.confirm_time()
                 wait_for("the failure", lambda: node.metric("backup_destination_failing"))
                 done = doctor()
             self.assertRegex(done.stdout, "FAIL +backups ")

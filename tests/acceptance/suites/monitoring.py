@@ -40,17 +40,17 @@ class Rules(unittest.TestCase):
     def test_promtool_accepts_the_rules(self):
         run(tools.prometheus("promtool"), "check", "rules", "--lint-fatal", MONITORING / "alerts.yaml")
 
-    def test_alerts_about_clocks_renewal_and_survival(self):
+    def test_alerts_fire_on_the_right_data(self):
         """Each case changes some series of three healthy nodes, and lists every alert that fires 40 minutes later."""
-        healthy = {"ready": "1x40", "sealed": "0x40", "clock_skew_seconds": "0x40", "time_seconds": "0+60x40"}
-        skew, ahead = "clock_skew_seconds", {"time_seconds": "7200+60x40"}
+        healthy = {"ready": "1x40", "sealed": "0x40", "raft_has_leader": "1x40", "time_seconds": "0+60x40"}
+        ahead, behind = {"time_seconds": "7200+60x40"}, {"time_seconds": "-7200+60x40"}
+        unready, sealed = {"ready": "0x40"}, {"ready": "0x40", "sealed": "1x40", "raft_has_leader": "0x40"}
         expiry = lambda kind, left: {f'expiry_timestamp_seconds,kind="{kind}",name=""': f"{left}+60x40"}
         survives = lambda now, planned: {'survives,loss="site"': f"{now}x40", 'survives_planned,loss="site"': planned}
         cases = [
-            ([{skew: "7200x40"}], ["ClockSkew"]),
-            ([{skew: "7200x40"}] * 2, ["ClockSkew", "ClocksDisagree"]),
-            ([{skew: "-7200x40"}] * 2, ["ClockSkew", "ClocksDisagree"]),
-            ([ahead], []),
+            ([ahead | unready], ["NodeNotReady"]),
+            ([ahead] * 2, ["ClocksDisagree"]),
+            ([behind] * 3, ["ClocksDisagree"]),
             ([ahead | expiry("node_svid", 7200 + 1800)] * 3, ["ClocksDisagree"]),
             ([ahead | expiry("node_svid", 7200 + 600)] * 3, ["ClocksDisagree", "RenewalStuck"]),
             ([expiry("node_certificate", 12 * 3600) | expiry("ca", 48 * 3600)], []),
@@ -58,7 +58,13 @@ class Rules(unittest.TestCase):
             ([expiry("ca", 35 * 3600)], ["RenewalStuck"]),
             ([survives(0, "0x40")], []),
             ([survives(2, "3x40")], ["CannotSurviveLoss"]),
-            ([{"sealed": "1x40", "damaged": "1x40"}], ["NodeDamaged"]),
+            ([sealed], ["NodeNotReady"]),
+            ([sealed] * 3, ["NodeNotReady", "ClusterUnavailable"]),
+            ([{"raft_has_leader": "0x40"}] * 3, ["ClusterUnavailable"]),
+            ([{"backup_destination_failing": "1x40"}], ["BackupFailing"]),
+            ([{"backup_last_success_timestamp_seconds": "0x40", "backup_interval_seconds": "0x40"}], ["BackupFailing"]),
+            # An abandoned restore stalls protection for five minutes.
+            ([{"protection_stalled": "0x34 1x5"}], []),
         ]
         tests = []
         for changes, alerts in cases:
@@ -110,7 +116,7 @@ class Rules(unittest.TestCase):
         self.assertGreater(len(commands), 30)
         for command in commands:
             with self.subTest(command):
-                run(tools.chancery(), *command.lower().split(), "--help")
+                run(tools.chancery(), *command.replace("COPY_KEY", "0" * 64).lower().split(), "--help")
 
 
 class Metrics(ClusterCase):

@@ -188,6 +188,8 @@ class Systemd(unittest.TestCase):
             output, failed = self.host.run("chancery doctor -o json"), False
         except CommandFailed as failure:
             output, failed = failure.done.stdout, True
-        rows = sorted(json.loads(output), key=lambda row: ["skip", "ok", "warn", "fail"].index(row["result"]))
+        report = json.loads(output)
+        rows = sorted(report["checks"], key=lambda row: ["skip", "ok", "warn", "fail"].index(row["result"]))
+        self.assertIn(report["next_step"], [row["fix"] for row in rows if row["result"] == rows[-1]["result"]])
         self.assertEqual(failed, rows[-1]["result"] == "fail")
         return {row["check"]: row["result"] for row in rows}

@@ -32,7 +32,7 @@ use futures::StreamExt;
 use launcher::WAIT_TIMEOUT;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
-use types::{MeshMode, Millis, NamespaceName, NodeId, Posture, Revision, SpiffeId, Time, TrustDomain};
+use types::{MeshMode, Millis, Moment, NamespaceName, NodeId, Posture, Revision, SpiffeId, Time, TrustDomain};
 
 /// Stands for the root of every profile. The agent passes it on without parsing it.
 pub const PROFILE_ROOT: &[u8] = b"root";
@@ -122,11 +122,10 @@ impl Cluster {
         Time(now().0.saturating_add_signed(self.days_ahead.load(Ordering::Relaxed) * 86_400_000))
     }
 
-    /// Sets the cluster's clock, and replaces the authorities. Only the fake node sends the time to an agent.
+    /// Sets the cluster's clock, and adds an authority that is valid then. Only the fake node sends the time to an agent.
     pub fn set_days_ahead(&self, days: i64) {
         self.days_ahead.store(days, Ordering::Relaxed);
         self.new_authority();
-        self.drop_old_authorities();
     }
 
     /// Adds a new authority that signs from now on. The old authorities stay in the bundle.
@@ -146,8 +145,8 @@ impl Cluster {
         .expect("lints");
         self.change(|cluster| {
             cluster.state.sequence += 1;
-            authority.advance(Step::Publish, self.now(), cluster.state.sequence).expect("published");
-            authority.advance(Step::Activate, self.now(), cluster.state.sequence).expect("active");
+            authority.advance(Step::Publish, Moment::start(self.now()), cluster.state.sequence).expect("published");
+            authority.advance(Step::Activate, Moment::start(self.now()), cluster.state.sequence).expect("active");
             cluster.state.authorities.push((authority, signer, jwt_signer));
         });
     }
@@ -170,7 +169,7 @@ impl Cluster {
             cluster.state.sequence += 1;
             let sequence = cluster.state.sequence;
             let (oldest, _, _) = cluster.state.authorities.first_mut().expect("cluster should have an authority");
-            oldest.advance(Step::Taint, self.now(), sequence).expect("tainted");
+            oldest.advance(Step::Taint, Moment::start(self.now()), sequence).expect("tainted");
         });
     }
 
@@ -240,7 +239,7 @@ impl Cluster {
             path_prefixes: &[],
             dns_suffixes: &suffixes,
         };
-        let entry = Entry::new(spec, grant, Time(created), Revision(1)).expect("invalid entry");
+        let entry = Entry::new(spec, grant, Moment::start(Time(created)), Revision(1)).expect("invalid entry");
         let name = entry_name(name);
         self.change(|cluster| {
             cluster.state.entries.retain(|(existing, _)| *existing != name);
@@ -434,7 +433,7 @@ fn entry_name(name: &str) -> Arc<str> {
 }
 
 fn registration(name: &Arc<str>, entry: &Entry) -> Registration {
-    Registration { name: Arc::clone(name), created: entry.created(), spec: entry.spec().clone() }
+    Registration { name: Arc::clone(name), created: entry.created().wall, spec: entry.spec().clone() }
 }
 
 impl ClusterState {

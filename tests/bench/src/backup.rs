@@ -98,17 +98,7 @@ async fn compare_restores(dir: &Path, identity: Identity, bench_config: BenchCon
     let restore = |source: &Path| -> Result<(f64, serde_json::Value), BoxError> {
         let data_dir = tempfile::tempdir_in(dir)?;
         let mut command = launcher::command(launcher::find_program()?);
-        // The appended entries are dated in the future.
-        command.args([
-            "backup",
-            "restore",
-            "--force",
-            "--trust-clock",
-            "--seal",
-            "file",
-            "--cluster-key",
-            &cluster_key,
-        ]);
+        command.args(["backup", "restore", "--force", "--seal", "file", "--cluster-key", &cluster_key]);
         command.args(["--api-listen", "127.0.0.1:7443", "--peer-listen", "127.0.0.1:7444", "-o", "json"]);
         command.arg("--backup").arg(source).arg("--backup-key").arg(&key_file);
         command.arg("--data-dir").arg(data_dir.path().join("node")).env("CHANCERY_AUDIT_RESERVE_BYTES", "1048576");
@@ -147,7 +137,7 @@ fn idle_reports(state: &State) -> Vec<Proposal> {
             let report = NodeReport {
                 node,
                 clock,
-                steady: Some(state::SteadyTime { time: clock, epoch: state.time_epoch(), is_lower_bound: false }),
+                is_clock_unset: false,
                 audit_size: last.audit_size,
                 audit_root: last.audit_root,
                 api_address: row.info.api_address.clone(),
@@ -155,7 +145,9 @@ fn idle_reports(state: &State) -> Vec<Proposal> {
                 serves_bundle: last.serves_bundle,
                 state_hash: None,
             };
-            proposals.push(Proposal::new(Principal::Node(node), clock, NodeCommand::Report(report).into()));
+            let proposal = Proposal::new(Principal::Node(node), clock, NodeCommand::Report(report).into());
+            let uptime = Some(state::Uptime { process: 0, elapsed: clock.since(types::Time::EPOCH) });
+            proposals.push(Proposal { uptime, ..proposal });
         }
     }
     proposals

@@ -235,6 +235,7 @@ async fn update_key(handle: &RaftHandle<BenchMachine>, keys: usize, n: &mut usiz
     let proposal = Proposal {
         actor: operator()?,
         at: now(),
+        uptime: None,
         request: None,
         preconditions,
         command,
@@ -319,6 +320,7 @@ impl BenchMachine {
         let proposal = Proposal {
             actor,
             at: now(),
+            uptime: None,
             request: None,
             preconditions,
             command,

@@ -3,7 +3,7 @@
 //! The probes use raw channels without retries, so that every error is attributed to the node that returned it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use chancery_client::Error;
@@ -33,6 +33,8 @@ const PLAINTEXT: &[u8] = b"attack at dawn";
 pub(crate) struct Probes {
     results: Arc<Mutex<Vec<ProbeResult>>>,
     stop: Arc<AtomicBool>,
+    /// An error of most nodes' clocks, in seconds, that SVIDs may show.
+    majority_offset_secs: Arc<AtomicI64>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -74,7 +76,9 @@ impl Probes {
         let entry = create_entry(clients, "probe").await?;
         let csr = chancery_client::certificate_request(&P256Signer::generate())?;
         let expiry_check = ExpiryCheck { issuer_expiry: earliest_authority_expiry(clients).await? };
-        let mut probes = Self { results: Arc::default(), stop: Arc::default(), tasks: Vec::new() };
+        let majority_offset_secs = Arc::default();
+        let mut probes =
+            Self { results: Arc::default(), stop: Arc::default(), majority_offset_secs, tasks: Vec::new() };
         for node in 0..clients.per_node.len() {
             let decrypt = kms::DecryptRequest {
                 parent: "namespaces/default".into(),
@@ -93,13 +97,15 @@ impl Probes {
             let issue = ca::IssueX509SvidRequest { entry: entry.clone(), csr: csr.clone(), ..Default::default() };
             let client = clients.raw_channel(&agent, node)?;
             let agents = clients.raw_channel(&agent, node)?;
+            let offset_secs = Arc::clone(&probes.majority_offset_secs);
             probes.spawn_probe(node, ProbeKind::Issue, move || {
+                let offset_secs = Arc::clone(&offset_secs);
                 let client = client.clone();
                 let agents = agents.clone();
                 let request = with_timeout(issue.clone());
                 async move {
                     match client.unary(request).await {
-                        Ok(response) => check_svid_expiry(response.get_ref(), expiry_check),
+                        Ok(response) => check_svid_expiry(response.get_ref(), expiry_check, &offset_secs),
                         Err(refusal) => Err(ack_bundle_if_required(agents, refusal).await),
                     }
                 }
@@ -111,6 +117,11 @@ impl Probes {
             .map_err(|error| format!("{error}: {:?}", (0..count).map(|n| probes.last_error(n)).collect::<Vec<_>>()))?;
         probes.results.lock().clear();
         Ok(probes)
+    }
+
+    /// Also accepts SVIDs from clocks that are wrong by this much, because the cluster follows a majority of clocks.
+    pub(crate) fn allow_clock_offset(&self, offset_secs: i64) {
+        self.majority_offset_secs.store(offset_secs, Ordering::Relaxed);
     }
 
     /// Waits until `node` has passed both kinds of probe, started after `since`.
@@ -206,9 +217,15 @@ async fn ack_bundle_if_required(agents: Channel, refusal: Status) -> Status {
     refusal
 }
 
-/// Checks the SVID's expiry time against the clock of this process, which is never skewed.
-fn check_svid_expiry(response: &ca::IssueX509SvidResponse, expiry_check: ExpiryCheck) -> Result<(), Status> {
-    expiry_check.check(timestamp_to_time(response.expire_time.as_ref()), now()).map_err(Status::data_loss)
+/// Checks the SVID's expiry time against the clock of this process, which is never skewed, or the majority's clocks.
+fn check_svid_expiry(
+    response: &ca::IssueX509SvidResponse,
+    expiry_check: ExpiryCheck,
+    majority_offset_secs: &AtomicI64,
+) -> Result<(), Status> {
+    let expiry = timestamp_to_time(response.expire_time.as_ref());
+    let majority_time = Time(now().0.saturating_add_signed(majority_offset_secs.load(Ordering::Relaxed) * 1_000));
+    expiry_check.check(expiry, majority_time).or_else(|_| expiry_check.check(expiry, now())).map_err(Status::data_loss)
 }
 
 /// Returns the earliest expiry time of any authority. No SVID may outlive its issuer.

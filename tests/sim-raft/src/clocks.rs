@@ -37,7 +37,7 @@ impl Clock {
     /// Returns the time on the wall clock.
     pub(crate) fn now(&self) -> Time {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
-        let elapsed = Millis(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
+        let elapsed = Millis::from_std(elapsed);
         Time(START_TIME.after(elapsed).0.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed)))
     }
 }

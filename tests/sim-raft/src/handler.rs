@@ -9,8 +9,8 @@ use kms::{Algorithm, RotationCause, WrappedMaterial};
 use raft::simulation::rng;
 use raft::{ChangeError, ProposeError, RaftHandle};
 use state::{
-    ClusterCommand, Command, IdempotencyKey, JoinKind, JoinTokenCommand, KeyCommand, NewCluster, NodeInfo,
-    OperatorCommand, Proposal, State,
+    ClusterCommand, Command, IdempotencyKey, JoinKind, JoinTokenCommand, KeyCommand, NewCluster, NodeCommand, NodeInfo,
+    OperatorCommand, Proposal, State, Uptime,
 };
 use types::{
     ClusterId, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, RequestId,
@@ -34,6 +34,8 @@ pub(crate) struct RequestHandler {
     pub(crate) member: raft::Member,
     pub(crate) raft: RaftHandle<SimMachine>,
     pub(crate) clock: crate::clocks::Clock,
+    /// Identifies this start of the node.
+    pub(crate) process: u64,
     pub(crate) fences: LeaseManager,
     pub(crate) bug: Option<InjectedBug>,
 }
@@ -83,16 +85,7 @@ impl RequestHandler {
             namespace_id: KeyId([4; 16]),
             version: state::VERSION_NEWEST,
         }));
-        self.propose(Proposal {
-            actor: Principal::LocalAdmin,
-            at,
-            request: None,
-            preconditions: None,
-            command,
-            origin: state::RequestOrigin::default(),
-        })
-        .await
-        .0
+        self.propose(Proposal::new(Principal::LocalAdmin, at, command)).await.0
     }
 
     /// Serves from the applied state under the node's lease, which is checked again before responding.
@@ -105,15 +98,12 @@ impl RequestHandler {
         if self.fences.may_serve() { SimResponse::LeaseRead { revoked } } else { SimResponse::Unknown }
     }
 
+    /// Only reports advance time, as the reference model expects.
     fn internal_proposal(&self, actor: Principal, command: Command) -> Proposal {
-        Proposal {
-            actor,
-            at: self.clock.now(),
-            request: None,
-            preconditions: None,
-            command,
-            origin: state::RequestOrigin::default(),
-        }
+        let elapsed = Millis::from_std(self.clock.boot_time());
+        let is_report = matches!(command, Command::Node(NodeCommand::Report(_)));
+        let uptime = is_report.then_some(Uptime { process: self.process, elapsed });
+        Proposal { uptime, ..Proposal::new(actor, self.clock.now(), command) }
     }
 
     async fn change(&self, id: RequestId, change: &Change) -> SimResponse {
@@ -141,15 +131,8 @@ impl RequestHandler {
                 tokio::time::sleep(rng::duration_below(Duration::from_millis(40))).await;
             }
             let request = Some(IdempotencyKey { id, body_hash });
-            let at = self.clock.now();
-            let proposal = Proposal {
-                actor: actor.clone(),
-                at,
-                request,
-                preconditions: Some(preconditions),
-                command,
-                origin: state::RequestOrigin::default(),
-            };
+            let proposal = Proposal::new(actor.clone(), self.clock.now(), command);
+            let proposal = Proposal { request, preconditions: Some(preconditions), ..proposal };
             let requires_fence = proposal.command.requires_fence();
             match self.propose(proposal).await {
                 (SimResponse::Applied(Err(refusal)), _) if refusal.reason == Reason::Conflict => {}

@@ -112,6 +112,7 @@ impl SimNode {
             member: self.member(),
             raft,
             clock: self.clock.clone(),
+            process: rng::next_u64(),
             fences,
             bug: self.bug,
         };
@@ -153,7 +154,7 @@ impl SimNode {
             let report = NodeReport {
                 node: self.node,
                 clock: self.clock.now(),
-                steady: None,
+                is_clock_unset: false,
                 audit_size: 0,
                 audit_root: [0; 32],
                 api_address: info(self.node).api_address,

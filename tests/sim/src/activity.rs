@@ -17,7 +17,7 @@ pub(crate) struct ActivityModel {
     counted_records: BTreeMap<NodeId, u64>,
 }
 
-const fn total(activity: &VersionActivity) -> u64 {
+const fn total<T>(activity: &VersionActivity<T>) -> u64 {
     let VersionActivity {
         protect_count: made,
         process_count: opened,
@@ -86,8 +86,8 @@ fn check_idle(state: &State, key: &KeyId, affected: impl Fn(u32) -> bool) -> Res
     let affected =
         state.all_versions(key).filter(|(number, row)| affected(*number) && row.state != VersionState::Destroyed);
     for (number, _) in affected {
-        let last_used = state.activity(key, number).and_then(VersionActivity::last_use_time).unwrap_or(Time::EPOCH);
-        let idle = state.time().since(last_used);
+        let last_used = state.activity(key, number).and_then(VersionActivity::last_use_time).unwrap_or_default();
+        let idle = state.now().running.since(last_used.running);
         ensure!(idle >= IDLE_PERIOD, "version {number} was retired although it was used {idle} ago");
     }
     Ok(())

@@ -1,67 +1,46 @@
-//! Reference model of clock jumps, and of the commands that set cluster time (`docs/spec/state.md` §5).
+//! Reference model of wall time and running time (`docs/spec/time.md`).
 
-use state::{ClusterCommand, Command, NodeCommand, State};
-use types::{Millis, Time};
+use state::{Command, NodeCommand, Proposal, State, Uptime};
+use types::Millis;
+use types::limits::CLOCK_SKEW_MAX;
 
-const HOUR: Millis = Millis::from_hours(1);
-
-/// The clock jumps that rotations and destructions must wait for.
+/// The reading of the leader's monotonic clock from which the next entry counts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClockModel {
-    /// Cluster time after the last jump in a cluster with more than one voter.
-    pub(crate) last_jump: Option<Time>,
-    /// True if no admin has confirmed the last jump.
-    pub(crate) jump_unconfirmed: bool,
+    uptime: Option<Uptime>,
 }
 
 impl ClockModel {
-    /// Checks an accepted command and updates the model. Returns how far it made cluster time jump forward.
-    pub(crate) fn apply(&mut self, command: &Command, before: &State, after: &State) -> Result<Millis, String> {
-        let is_long_step = after.time().since(before.time()) > HOUR;
-        match command {
-            Command::Node(NodeCommand::Report(_)) => {
-                if is_long_step && !has_time_passed(after) {
-                    self.last_jump = Some(after.time());
-                    self.jump_unconfirmed = true;
-                }
-                self.last_jump = self.last_jump.filter(|_| after.voters().len() > 1);
-            }
-            Command::Cluster(ClusterCommand::ConfirmTime { to }) => {
-                let matches_jump = before.unconfirmed_clock_jump().is_some_and(|jump| jump.to == *to);
-                ensure!(matches_jump || after.time() > before.time(), "confirmed a time that was not in doubt");
-                *self = Self::default();
-            }
-            _ if sets_time(command) => {
-                let step = after.time().since(before.time()).max(before.time().since(after.time()));
-                ensure!(before.clock_offset().is_some_and(|offset| offset.size() == step), "did not adopt the clocks");
-                let is_automatic = *command == Command::Cluster(ClusterCommand::FollowClocks);
-                ensure!(!is_automatic || step <= Millis(HOUR.0 + 30_000), "the leader followed a step of {step}");
-                if after.time() < before.time() {
-                    // If more than an hour of the jump remains after the reset, it is still a clock jump.
-                    let remains = before.unconfirmed_clock_jump().is_some_and(|jump| jump.length().0 > step.0 + HOUR.0);
-                    self.last_jump = after.pending_clock_jump().map(|_| after.time());
-                    self.jump_unconfirmed = remains;
-                }
-                self.jump_unconfirmed |= is_long_step;
-            }
-            _ => ensure!(after.time() == before.time() || !before.is_initialized(), "cluster time changed"),
+    /// Checks how an entry, accepted or not, has moved the two times.
+    pub(crate) fn apply(&mut self, proposal: &Proposal, before: &State, after: &State) -> Result<(), String> {
+        let expected = before.now().after(self.count(proposal.uptime));
+        if !before.is_initialized() {
+            return Ok(());
         }
-        let is_unconfirmed = after.unconfirmed_clock_jump().is_some();
-        ensure!(is_unconfirmed == self.jump_unconfirmed, "a clock jump is unconfirmed: {is_unconfirmed}");
-        let is_jump = before.is_initialized() && (sets_time(command) || is_long_step && !has_time_passed(after));
-        Ok(if is_jump { after.time().since(before.time()) } else { Millis::ZERO })
+        let now = after.now();
+        ensure!(now.running == expected.running, "running time is {:?}, expected {:?}", now.running, expected.running);
+        if now.wall == expected.wall {
+            return Ok(());
+        }
+        ensure!(
+            matches!(proposal.command, Command::Node(NodeCommand::Report(_))),
+            "wall time was set without a report"
+        );
+        let reports = after.voters().into_iter().filter_map(|node| after.report(node));
+        let ages = reports.map(|report| (report, now.running.since(report.at.running)));
+        let (agreeing, others): (Vec<_>, Vec<_>) = ages
+            .filter(|(report, age)| *age <= Millis::from_secs(30) && !report.is_clock_unset)
+            .partition(|(report, age)| report.clock.after(*age).0.abs_diff(now.wall.0) <= CLOCK_SKEW_MAX.0);
+        ensure!(agreeing.len() > others.len(), "wall time was set to {} without a majority", now.wall);
+        Ok(())
     }
-}
 
-/// Whether the command can set cluster time to the wall clocks.
-pub(crate) const fn sets_time(command: &Command) -> bool {
-    use ClusterCommand::{ConfirmTime, FollowClocks, RecoverTime, ResetTime};
-    matches!(command, Command::Cluster(ResetTime | RecoverTime(_) | FollowClocks | ConfirmTime { .. }))
-}
-
-/// Whether the steady clocks of most voters have reached cluster time.
-fn has_time_passed(state: &State) -> bool {
-    let reports: Vec<_> = state.voters().into_iter().filter_map(|node| state.report(node)).collect();
-    let passed = reports.iter().filter(|report| report.steady.is_some_and(|steady| steady.time >= state.time()));
-    passed.count() * 2 > reports.len()
+    /// Returns how long the same process has run since its last entry.
+    fn count(&mut self, uptime: Option<Uptime>) -> Millis {
+        let Some(uptime) = uptime else { return Millis::ZERO };
+        let last = self.uptime.filter(|last| last.process == uptime.process).unwrap_or(uptime);
+        let elapsed = uptime.elapsed.max(last.elapsed);
+        self.uptime = Some(Uptime { elapsed, ..uptime });
+        Millis(elapsed.0 - last.elapsed.0)
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kms::RotationCause;
 use state::{Command, KeyCommand, NamespaceCommand, Outcome, Reply, State};
-use types::{KeyId, KeyName, Millis, NamespaceName, Time};
+use types::{KeyId, KeyName, Millis, Moment, NamespaceName, RunningTime};
 
 /// Result of a check. The error describes the violation.
 type CheckResult = Result<(), String>;
@@ -15,7 +15,7 @@ struct KeyModel {
     last_version: u32,
     primary: u32,
     /// Time at which the primary version became active. The rotation period starts here.
-    primary_since: Time,
+    primary_since: Moment,
     period: Option<Millis>,
     /// Maximum time by which a scheduled rotation may be early.
     jitter: Millis,
@@ -27,21 +27,15 @@ struct KeyModel {
     key_destroyed: bool,
     pre_active: BTreeSet<u32>,
     /// Due times of scheduled destructions, by version. `None` means the whole key.
-    scheduled: BTreeMap<Option<u32>, Time>,
+    scheduled: BTreeMap<Option<u32>, RunningTime>,
 }
 
 /// Context needed to check an accepted command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CheckContext<'a> {
     pub(crate) outcome: &'a Outcome,
-    pub(crate) now: Time,
-    /// The later of cluster time and the leader's clock.
-    pub(crate) leader_time: Time,
+    pub(crate) now: Moment,
     pub(crate) after: &'a State,
-    /// Cluster time after the last clock jump in a cluster with more than one voter.
-    pub(crate) last_jump: Option<Time>,
-    /// True if no admin has confirmed that clock jump.
-    pub(crate) jump_unconfirmed: bool,
 }
 
 /// Model of every key that was ever created.
@@ -50,7 +44,7 @@ pub(crate) struct KeysModel {
     keys: BTreeMap<(NamespaceName, KeyName), KeyModel>,
     min_waiting_periods: BTreeMap<NamespaceName, Millis>,
     /// Closed namespaces and the due time of their destruction. `None` means already destroyed.
-    closed: BTreeMap<NamespaceName, Option<Time>>,
+    closed: BTreeMap<NamespaceName, Option<RunningTime>>,
 }
 
 impl KeysModel {
@@ -90,7 +84,7 @@ impl KeysModel {
                 self.check_not_closed(namespace)?;
                 let model = self.key_mut(namespace, name)?;
                 if *cause == RotationCause::Schedule {
-                    check_schedule(model, context)?;
+                    check_schedule(model, context.now)?;
                 }
                 model.add_version(*expect_last, material, context, (namespace, name))?;
                 model.primary = model.last_version;
@@ -179,11 +173,11 @@ impl KeysModel {
                 let min_waiting_period =
                     min_waiting_periods.get(namespace).copied().unwrap_or(types::limits::MIN_WAITING_PERIOD_DEFAULT);
                 let model = self.key_mut(namespace, name)?;
-                let due = context.leader_time.after(model.waiting_period.max(min_waiting_period));
+                let due = context.now.running.after(model.waiting_period.max(min_waiting_period));
                 if model.scheduled.contains_key(version) || (version.is_none() && model.key_destroyed) {
                     return Ok(());
                 }
-                if due == context.leader_time {
+                if due == context.now.running {
                     model.destroy(*version);
                 } else {
                     model.scheduled.insert(*version, due);
@@ -200,11 +194,10 @@ impl KeysModel {
                 ensure!(has_material, "restored a destroyed version");
             }
             Command::Key(KeyCommand::ExecuteDestruction { namespace, name, version }) => {
-                check_no_clock_jump(context)?;
                 let model = self.key_mut(namespace, name)?;
                 let due = model.scheduled.remove(version);
                 ensure!(
-                    due.is_some_and(|due| due <= context.now),
+                    due.is_some_and(|due| due <= context.now.running),
                     "destroyed at {:?}, but due at {due:?}",
                     context.now
                 );
@@ -222,7 +215,7 @@ impl KeysModel {
             Command::Namespace(NamespaceCommand::Destroy { name, .. }) => {
                 let row = context.after.namespace(name).ok_or("namespace is missing")?;
                 let due = match row.lifecycle {
-                    state::rows::NamespaceLifecycle::DestroyScheduled(scheduled) => Some(scheduled.due),
+                    state::rows::NamespaceLifecycle::DestroyScheduled(scheduled) => Some(scheduled.due.running()),
                     _ => None,
                 };
                 let min_waiting_period = row.settings.min_waiting_period;
@@ -231,7 +224,7 @@ impl KeysModel {
                 ensure!(
                     unchanged
                         || due.map_or(min_waiting_period == Millis::ZERO, |due| due
-                            >= context.leader_time.after(min_waiting_period)),
+                            >= context.now.running.after(min_waiting_period)),
                     "namespace destruction is due before the minimum waiting period"
                 );
                 self.closed.insert(name.clone(), due);
@@ -244,10 +237,9 @@ impl KeysModel {
                 );
             }
             Command::Namespace(NamespaceCommand::ExecuteDestruction { name }) => {
-                check_no_clock_jump(context)?;
                 let due = self.closed.insert(name.clone(), None).flatten();
                 ensure!(
-                    due.is_some_and(|due| due <= context.now),
+                    due.is_some_and(|due| due <= context.now.running),
                     "destroyed at {:?}, but due at {due:?}",
                     context.now
                 );
@@ -255,21 +247,6 @@ impl KeysModel {
             _ => {}
         }
         Ok(())
-    }
-
-    /// Follows a reset, which may make a rotation or a destruction earlier by at most `by`.
-    pub(crate) fn set_back(&mut self, by: Millis) {
-        self.keys.values_mut().for_each(|model| model.primary_since = model.primary_since.before(by));
-        self.destruction_times().for_each(|due| *due = due.before(by));
-    }
-
-    /// Follows a clock jump, which does not count toward a waiting period.
-    pub(crate) fn postpone_destructions(&mut self, by: Millis) {
-        self.destruction_times().for_each(|due| *due = due.after(by));
-    }
-
-    fn destruction_times(&mut self) -> impl Iterator<Item = &mut Time> {
-        self.keys.values_mut().flat_map(|model| model.scheduled.values_mut()).chain(self.closed.values_mut().flatten())
     }
 
     /// Checks that no key or version was lost or modified, and that destroyed ones stay destroyed.
@@ -379,22 +356,10 @@ impl KeyModel {
     }
 }
 
-fn check_schedule(model: &KeyModel, context: CheckContext<'_>) -> CheckResult {
-    let CheckContext { now, last_jump, .. } = context;
-    let confirmed = last_jump.is_none_or(|last_jump| now.since(last_jump) >= Millis::from_secs(600));
-    ensure!(confirmed, "scheduled rotation at {now:?} is too soon after the clock jump to {last_jump:?}");
+fn check_schedule(model: &KeyModel, now: Moment) -> CheckResult {
     let due = model.period.map(|period| model.primary_since.after(Millis(period.0 - model.jitter.0)));
-    ensure!(due.is_some_and(|due| due <= now), "scheduled rotation at {now:?}, due {due:?}");
-    Ok(())
-}
-
-fn check_no_clock_jump(context: CheckContext<'_>) -> CheckResult {
-    let CheckContext { now, last_jump, jump_unconfirmed, .. } = context;
-    let jump_pending = last_jump.is_some_and(|last_jump| now.since(last_jump) < Millis::from_secs(600));
-    ensure!(
-        !jump_pending && !jump_unconfirmed,
-        "destroyed at {now:?}, after a recent or unconfirmed clock jump to {last_jump:?}"
-    );
+    let is_due = due.is_some_and(|due| due.wall <= now.wall || due.running <= now.running);
+    ensure!(is_due, "scheduled rotation at {now:?}, due {due:?}");
     Ok(())
 }
 

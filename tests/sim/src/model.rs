@@ -12,14 +12,14 @@ use state::{
     Outcome, PolicyCommand, PostureCommand, Reply, RoleCommand, RootKeyCommand, State, UsageCommand,
 };
 use types::{
-    AgentName, Binding, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, Role, Scope,
-    SpkiHash, Time, TokenId,
+    AgentName, Binding, Moment, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, Role,
+    RunningTime, Scope, SpkiHash, Time, TokenId,
 };
 
 use crate::access;
 use crate::activity::ActivityModel;
 use crate::aliases::AliasModel;
-use crate::clock::{ClockModel, sets_time};
+use crate::clock::ClockModel;
 use crate::data_subjects;
 use crate::keys::{CheckContext, KeysModel};
 use crate::pki;
@@ -33,8 +33,8 @@ use crate::world::RunStats;
 /// Result of a check. The error describes the violation.
 type CheckResult = Result<(), String>;
 
-/// Hash of a request body, the response to that request, and the cluster time of the response.
-type StoredResponse = ([u8; 32], Result<Reply, Refusal>, Time);
+/// Hash of a request body, the response to that request, and the running time of the response.
+type StoredResponse = ([u8; 32], Result<Reply, Refusal>, RunningTime);
 
 /// Reference model of the state machine.
 #[derive(Debug, Default)]
@@ -74,26 +74,20 @@ impl Model {
     /// Returns a description of the violated invariant.
     pub fn check_entry(&mut self, before: &State, entry: &Entry, outcome: &Outcome, after: &State) -> CheckResult {
         let is_repeat = self.check_idempotency(entry, outcome, after)?;
-        let unchanged = before.content_hash() == after.content_hash();
+        self.clock.apply(&entry.proposal, before, after)?;
         if outcome.reply.is_err() || is_repeat {
+            // The hash covers the time, which even a refused report advances.
+            let unchanged = entry.proposal.uptime.is_some() || before.content_hash() == after.content_hash();
             ensure!(unchanged, "a refused or repeated entry changed the state");
             ensure!(outcome.effects.is_empty(), "a refused or repeated entry has effects");
         }
-        self.check_monotonicity(before, entry, after)?;
+        self.check_monotonicity(before, after)?;
         self.check_audit_record(before, entry, outcome, after)?;
-        // Setting time back changes the times in rows of every kind.
-        let is_set_back = after.time() < before.time();
-        if is_set_back {
-            self.keys.set_back(before.time().since(after.time()));
-            self.trust.set_back(after);
-        }
         if outcome.reply.is_ok() && !is_repeat {
             self.check_preconditions(before, entry)?;
-            if !is_set_back {
-                data_subjects::check(&entry.proposal.command, before, after)?;
-                pki::check(&entry.proposal.command, before, after)?;
-                crate::svid_root::check(before, after)?;
-            }
+            data_subjects::check(&entry.proposal.command, before, after)?;
+            pki::check(&entry.proposal.command, before, after)?;
+            crate::svid_root::check(before, after)?;
             if access::is_access_command(&entry.proposal.command) {
                 access::check(&entry.proposal.command, before, after)?;
                 // Whether these commands change a revision depends on rows that the model does not track.
@@ -109,10 +103,10 @@ impl Model {
             }
             self.activity.apply(&entry.proposal.command, before, after)?;
         }
-        if outcome.reply.is_ok() && !entry.proposal.command.requires_fence() && !is_set_back {
+        if outcome.reply.is_ok() && !entry.proposal.command.requires_fence() {
             check_no_access_removed(before, after, &entry.proposal.command)?;
         }
-        self.check_principals(after, after.time() != before.time())
+        self.check_principals(after, after.now() != before.now())
     }
 
     /// Checks the entire state: nothing that was created is lost or modified.
@@ -162,7 +156,6 @@ impl Model {
     /// Checks idempotency: for a day, a repeated request ID gets the same response for the same body and is refused for a
     /// different body. The time in the ID does not matter. Returns true if the entry repeats an ID.
     fn check_idempotency(&mut self, entry: &Entry, outcome: &Outcome, after: &State) -> Result<bool, String> {
-        self.responses.values_mut().for_each(|(_, _, stored)| *stored = after.time().min(*stored));
         let Some(request) = entry.proposal.request else { return Ok(false) };
         let key = (entry.proposal.actor.clone(), request.id);
         let reason = outcome.reply.as_ref().err().map(|refusal| refusal.reason);
@@ -182,21 +175,20 @@ impl Model {
         // No idempotency record is stored for failed preconditions, or for a refused join attempt.
         let is_refused_join = entry.proposal.actor == Principal::JoinToken && reason.is_some();
         if !is_refused_join && reason != Some(Reason::Conflict) {
-            self.responses.insert(key, (request.body_hash, outcome.reply.clone(), after.time()));
+            self.responses.insert(key, (request.body_hash, outcome.reply.clone(), after.now().running));
         }
         self.responses.retain(|(actor, id), (_, _, stored)| {
-            after.time().since(*stored) < IDEMPOTENCY_RETENTION || after.idempotency_record(actor, *id).is_some()
+            after.now().running.since(*stored) < IDEMPOTENCY_RETENTION || after.idempotency_record(actor, *id).is_some()
         });
         Ok(false)
     }
 
-    fn check_monotonicity(&self, before: &State, entry: &Entry, after: &State) -> CheckResult {
-        ensure!(after.time() >= before.time() || sets_time(&entry.proposal.command), "cluster time went backward");
+    fn check_monotonicity(&self, before: &State, after: &State) -> CheckResult {
         ensure!(after.index() > before.index(), "index did not increase");
         ensure!(after.global_revision() >= before.global_revision(), "global revision decreased");
         ensure!(after.bundle_sequence() >= before.bundle_sequence(), "bundle sequence decreased");
         ensure!(after.trust_sequence() >= before.trust_sequence(), "trust document sequence decreased");
-        // The order has no meaning. Roots are sorted by age, so a reset of cluster time can change it.
+        // The order has no meaning.
         let roots = |state: &State| state.bundle().map(|bundle| BTreeSet::from_iter(bundle.roots));
         if roots(before) != roots(after) {
             ensure!(after.bundle_sequence() > before.bundle_sequence(), "roots changed without a new bundle sequence");
@@ -255,13 +247,9 @@ impl Model {
                     | Principal::JoinToken
                     | Principal::LocalAdmin
             );
-            // A seal may only recover an operator or the time.
+            // A seal may only recover an operator.
             let by_seal = entry.proposal.actor == Principal::Seal
-                && matches!(
-                    entry.proposal.command,
-                    Command::Operator(OperatorCommand::Recover { .. })
-                        | Command::Cluster(ClusterCommand::RecoverTime(_))
-                );
+                && matches!(entry.proposal.command, Command::Operator(OperatorCommand::Recover { .. }));
             return if is_exempt || by_seal {
                 Ok(())
             } else {
@@ -288,16 +276,9 @@ impl Model {
     /// Checks an accepted command and updates the model.
     fn apply(&mut self, before: &State, entry: &Entry, outcome: &Outcome, after: &State) -> CheckResult {
         let index = entry.index;
-        let now = before.time();
         self.trust.apply(before, &entry.proposal, after)?;
         self.aliases.apply(&entry.proposal.command, after)?;
-        self.keys.postpone_destructions(self.clock.apply(&entry.proposal.command, before, after)?);
-        let ClockModel { last_jump, jump_unconfirmed } = self.clock;
-        let leader_time = now.max(entry.proposal.at);
-        self.keys.apply(
-            &entry.proposal.command,
-            CheckContext { outcome, now, leader_time, after, last_jump, jump_unconfirmed },
-        )?;
+        self.keys.apply(&entry.proposal.command, CheckContext { outcome, now: before.now(), after })?;
         self.usage.apply(&entry.proposal.command, outcome, before, after)?;
         match &entry.proposal.command {
             Command::Cluster(ClusterCommand::Init(NewCluster { node, operator, operator_spki, .. })) => {
@@ -374,8 +355,6 @@ impl Model {
             | Command::RootKey(RootKeyCommand::Activate { .. })) => {
                 self.apply_root_key_change(command, before, index)?
             }
-            // Proposals in flight may have been authorized at a wrong time.
-            command if sets_time(command) => self.global_revision = index,
             command @ (Command::Authority(AuthorityCommand::Taint { .. }) | Command::Node(NodeCommand::Report(_))) => {
                 check_taint_or_report(command, before, after)?
             }
@@ -581,11 +560,11 @@ impl Model {
     /// Checks that revoked keys stay revoked (invariant 9) and that the cluster still has an admin.
     fn check_principals(&mut self, after: &State, has_time_changed: bool) -> CheckResult {
         for spki in &self.revoked_keys {
-            let lookup = after.principal_by_spki(spki, Time::EPOCH);
+            let lookup = after.principal_by_spki(spki, Moment::default());
             ensure!(lookup.is_err(), "key {spki} was revoked or replaced but resolves to {lookup:?}");
         }
         let admins = self.bindings.iter().filter(|binding| binding.role == Role::Admin);
-        let active = admins.filter(|binding| after.check_credential(&binding.principal, after.time()).is_ok()).count();
+        let active = admins.filter(|binding| after.check_credential(&binding.principal, after.now()).is_ok()).count();
         // The last admin's enrollment may expire, but no command may remove the last admin.
         let admins_expired = active == 0 && self.initialized;
         ensure!(!admins_expired || self.admins_expired || has_time_changed, "the cluster has no admin left");
@@ -611,7 +590,7 @@ fn check_no_access_removed(before: &State, after: &State, command: &Command) -> 
         return Ok(());
     }
     check_svids_still_trusted(before, after)?;
-    let now = before.time();
+    let now = before.now();
     for (name, _) in before.operators(None, usize::MAX).items {
         let principal = Principal::Operator(name.clone());
         let lost = before.check_credential(&principal, now).is_ok() && after.check_credential(&principal, now).is_err();
@@ -631,7 +610,7 @@ fn check_no_access_removed(before: &State, after: &State, command: &Command) -> 
         let unchanged = after.namespace(namespace).is_some_and(|other| other.settings == row.settings);
         ensure!(unchanged, "the settings of {namespace} changed without a fence");
         for (name, entry) in before.entries(namespace, None, usize::MAX).items {
-            let expired = entry.has_expired(before.time());
+            let expired = entry.has_expired(now);
             ensure!(expired || after.entry(namespace, name) == Some(entry), "entry {name} changed without a fence");
         }
         for (name, alias) in before.aliases(namespace, None, usize::MAX).items {
@@ -672,8 +651,9 @@ fn check_taint_or_report(command: &Command, before: &State, after: &State) -> Ch
 fn check_registration(command: &Command, before: &State, after: &State) -> CheckResult {
     match command {
         Command::Entry(EntryCommand::Prune { namespace, name }) => {
-            let expires = before.entry(namespace, name).and_then(|entry| entry.spec().expires);
-            let retention_over = expires.is_some_and(|expires| expires.after(EXPIRED_ENTRY_RETENTION) <= before.time());
+            let expires = before.entry(namespace, name).and_then(ca::Entry::deadline);
+            let retention_over =
+                expires.is_some_and(|expires| before.now().running.since(expires.running()) >= EXPIRED_ENTRY_RETENTION);
             ensure!(retention_over, "entry was pruned too early");
         }
         Command::Entry(EntryCommand::Create { namespace, name, .. })
@@ -686,7 +666,7 @@ fn check_registration(command: &Command, before: &State, after: &State) -> Check
             if let Parent::Agent(agent) = entry.parent() {
                 let delivered =
                     after.entries_delivered_by(agent).any(|(ns, entry, _)| ns == namespace && entry == name);
-                ensure!(delivered || entry.has_expired(after.time()), "entry is not delivered to its agent");
+                ensure!(delivered || entry.has_expired(after.now()), "entry is not delivered to its agent");
             }
         }
         _ => {}

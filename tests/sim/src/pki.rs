@@ -121,7 +121,7 @@ fn key(rng: &mut Rng) -> Box<CertificateIssuerKey> {
 
 /// Returns a placeholder that lasts a day. It is decoded from the stored form, because a real chain needs a random key.
 fn chain(now: Time) -> Box<Chain> {
-    let fields = b"\x82\xaccertificates\x91\xc4\x01\x30\xa9not_after".as_slice();
+    let fields = b"\x83\xaccertificates\x91\xc4\x01\x30\xaanot_before\x00\xa9not_after".as_slice();
     let not_after = state::codec::encode(&now.after(Millis::from_days(1)));
     Box::new(valid(state::codec::decode(&[fields, not_after.as_slice()].concat())))
 }

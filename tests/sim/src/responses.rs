@@ -15,7 +15,7 @@ type CheckResult = Result<(), String>;
 
 const RULES: [&str; 2] = ["probing", "ransomware"];
 
-/// Generates a command. `clock` is the leader's clock.
+/// Generates a command. `clock` dates its alerts.
 pub(crate) fn command(rng: &mut Rng, view: &State, clock: Time) -> Command {
     if view.security_settings().enforced_rules.len() < RULES.len() && rng.chance(60) {
         return settings(rng, RULES.len());

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::{Command, KeyTransfer, NodeCommand, OperatorCommand, PeerUnsealCommand, Proposal, RoleCommand, State};
-use types::{Binding, Millis, NodeId, OperatorName, Principal, Role, Time};
+use types::{Binding, Millis, Moment, NodeId, OperatorName, Principal, Role, RunningTime};
 
 use crate::revocations;
 
@@ -16,25 +16,16 @@ const MIN_TRANSFER_INTERVAL: Millis = Millis::from_secs(10);
 /// An admin's grant that allows one node to be unsealed by a peer.
 #[derive(Clone, Debug)]
 struct UnsealGrant {
-    at: Time,
-    clock: Time,
+    at: Moment,
     granted_by: Principal,
-}
-
-/// The time of a node's last report. `at` is cluster time, and `clock` is the earlier of the leader's clock and the
-/// node's clock.
-#[derive(Clone, Copy, Debug)]
-struct LastReport {
-    at: Time,
-    clock: Time,
 }
 
 /// Expected unseal grants, root key transfers, and operators whose admin role derives from a seal recovery.
 #[derive(Debug, Default)]
 pub(crate) struct UnsealModel {
     grants: BTreeMap<NodeId, UnsealGrant>,
-    last_transfers: BTreeMap<NodeId, Time>,
-    last_reports: BTreeMap<NodeId, LastReport>,
+    last_transfers: BTreeMap<NodeId, RunningTime>,
+    last_reports: BTreeMap<NodeId, Moment>,
     recovered_admins: BTreeSet<OperatorName>,
 }
 
@@ -42,19 +33,16 @@ impl UnsealModel {
     /// Checks an accepted command and updates the model.
     pub(crate) fn apply(&mut self, before: &State, proposal: &Proposal, after: &State) -> CheckResult {
         let actor = &proposal.actor;
-        let now = before.time();
         match &proposal.command {
             Command::PeerUnseal(PeerUnsealCommand::SetEnabled { enabled: false }) => self.grants.clear(),
             Command::PeerUnseal(PeerUnsealCommand::Approve { node }) => {
-                ensure!(before.pending_clock_jump().is_none(), "unseal was granted during a pending clock jump");
-                let grant = UnsealGrant { at: now, clock: now.max(proposal.at), granted_by: actor.clone() };
-                self.grants.insert(*node, grant);
+                self.grants.insert(*node, UnsealGrant { at: before.now(), granted_by: actor.clone() });
             }
             Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node }) => {
                 ensure!(self.grants.remove(node).is_some(), "canceled a nonexistent unseal grant");
             }
             Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(transfer)) => {
-                self.check_key_transfer(before, transfer, proposal.at)?
+                self.check_key_transfer(before, transfer)?
             }
             Command::Node(NodeCommand::Remove { node, compromised, .. }) => {
                 if *compromised && before.version() >= 2 {
@@ -66,10 +54,7 @@ impl UnsealModel {
             }
             Command::Node(NodeCommand::Report(report)) => {
                 self.grants.remove(&report.node);
-                let at = after.time();
-                let own = report.steady.map_or(report.clock, |steady| steady.time);
-                let clock = at.max(own.min(now.max(proposal.at)));
-                self.last_reports.insert(report.node, LastReport { at, clock });
+                self.last_reports.insert(report.node, after.now());
             }
             Command::Role(RoleCommand::Revoke(Binding { principal, role: Role::Admin, .. })) => {
                 self.remove_grants_by(principal)
@@ -103,26 +88,10 @@ impl UnsealModel {
         self.compare(after)
     }
 
-    /// Takes the times from the state after a reset has corrected them.
-    pub(crate) fn set_back(&mut self, after: &State) {
-        let row = after.peer_unseal().cloned().unwrap_or_default();
-        let grants = row.grants.into_iter().map(|(node, grant)| {
-            (
-                node,
-                UnsealGrant { at: grant.expires.before(HOUR), clock: grant.granted_at, granted_by: grant.granted_by },
-            )
-        });
-        let reports =
-            after.reports().map(|(node, report)| (node, LastReport { at: report.at, clock: report.last_seen }));
-        self.grants = grants.collect();
-        self.last_reports = reports.collect();
-        self.last_transfers = row.last_transfers;
-    }
-
     fn apply_enrollment(&mut self, before: &State, actor: &Principal, name: &OperatorName, spki: types::SpkiHash) {
         let principal = Principal::Operator(name.clone());
         let same_key = before.operator(name).is_some_and(|row| row.spki == spki);
-        let was_valid = same_key && before.check_credential(&principal, before.time()).is_ok();
+        let was_valid = same_key && before.check_credential(&principal, before.now()).is_ok();
         if !was_valid {
             self.remove_grants_by(&principal);
         }
@@ -135,8 +104,8 @@ impl UnsealModel {
 
     /// Checks a root key transfer. The recipient must be a voter that either reported recently and connects from its
     /// known address, or has an unused unseal grant.
-    fn check_key_transfer(&mut self, before: &State, transfer: &KeyTransfer, clock: Time) -> CheckResult {
-        let now = before.time();
+    fn check_key_transfer(&mut self, before: &State, transfer: &KeyTransfer) -> CheckResult {
+        let now = before.now();
         ensure!(
             before.peer_unseal().is_some_and(|row| row.enabled),
             "root key was transferred while peer unseal is off"
@@ -145,25 +114,18 @@ impl UnsealModel {
             before.node(transfer.node).is_some_and(|node| node.is_voter),
             "root key was transferred to a node that is not a voter"
         );
-        ensure!(before.pending_clock_jump().is_none(), "root key was transferred during a pending clock jump");
-        let leader_time = now.max(clock);
-        let last = self.last_transfers.insert(transfer.node, leader_time);
+        let last = self.last_transfers.insert(transfer.node, now.running);
         ensure!(
-            last.is_none_or(|last| last > leader_time || leader_time.since(last) >= MIN_TRANSFER_INTERVAL),
+            last.is_none_or(|last| now.running.since(last) >= MIN_TRANSFER_INTERVAL),
             "root key was transferred twice within the minimum interval"
         );
-        let is_valid = |grant: &UnsealGrant| {
-            let in_time = now < grant.at.after(HOUR) && leader_time < grant.clock.after(HOUR);
-            in_time && before.check_credential(&grant.granted_by, leader_time).is_ok()
-        };
+        let is_valid =
+            |grant: &UnsealGrant| is_recent(grant.at, now) && before.check_credential(&grant.granted_by, now).is_ok();
         if self.grants.get(&transfer.node).is_some_and(is_valid) {
             self.grants.remove(&transfer.node);
             return Ok(());
         }
-        let recent = self.last_reports.get(&transfer.node).is_some_and(|report| {
-            let not_in_future = report.at <= now && report.clock <= leader_time;
-            not_in_future && now < report.at.after(HOUR) && leader_time < report.clock.after(HOUR)
-        });
+        let recent = self.last_reports.get(&transfer.node).is_some_and(|at| is_recent(*at, now));
         ensure!(
             transfer.address_verified && recent,
             "root key was transferred without a grant to a node that was offline or at another address"
@@ -179,13 +141,14 @@ impl UnsealModel {
         matches!(actor, Principal::Operator(name) if self.recovered_admins.contains(name))
     }
 
-    /// Compares the model with the state. An unseal grant may be missing from the state only if it has expired.
+    /// Compares the model with the state. An unseal grant may be missing from the state only if it has expired for good.
     fn compare(&self, after: &State) -> CheckResult {
         let row = after.peer_unseal();
         let has_grant = |node: &NodeId| row.is_some_and(|row| row.grants.contains_key(node));
         let unexpected = row.and_then(|row| row.grants.keys().find(|node| !self.grants.contains_key(node)));
         ensure!(unexpected.is_none(), "{unexpected:?} still has an unseal grant that should have been removed");
-        let missing = self.grants.iter().find(|(node, grant)| after.time() < grant.at.after(HOUR) && !has_grant(node));
+        let may_be_valid = |grant: &UnsealGrant| after.now().running.since(grant.at.running) < HOUR;
+        let missing = self.grants.iter().find(|(node, grant)| may_be_valid(grant) && !has_grant(node));
         ensure!(missing.is_none(), "unseal grant {missing:?} is missing");
         for (name, _) in after.operators(None, usize::MAX).items {
             let marked = after.recovery(name).is_some();
@@ -196,4 +159,9 @@ impl UnsealModel {
         }
         Ok(())
     }
+}
+
+/// Whether less than an hour has passed, in both wall time and running time.
+fn is_recent(event: Moment, now: Moment) -> bool {
+    now.wall.since(event.wall) < HOUR && now.running.since(event.running) < HOUR
 }

@@ -64,7 +64,7 @@ impl UsageModel {
                     uses.is_some_and(|after| leased.uses >= after) || bytes.is_some_and(|after| leased.bytes >= after);
                 ensure!(threshold_reached, "rotated after {leased:?}, due after {uses:?} uses, {bytes:?} bytes");
                 let due_again =
-                    after.rotations_due(after.time()).any(|due| due.name == name && due.namespace == namespace);
+                    after.rotations_due(after.now()).any(|due| due.name == name && due.namespace == namespace);
                 ensure!(!due_again, "key is due again immediately after a count-based rotation");
             }
             _ => {}

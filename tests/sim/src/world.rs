@@ -68,6 +68,10 @@ pub struct World {
     stats: RunStats,
     /// True time. Simulated nodes only see it through their skewed clocks.
     pub(crate) now: Time,
+    /// True time at the last node report.
+    pub(crate) reported: Time,
+    /// Identifies the leader's process.
+    pub(crate) leader: u64,
     /// Offset of each node's clock from true time, in milliseconds.
     pub(crate) skews: [i64; 8],
     /// Size and root hash of each node's local audit log, which may be ahead of any replica's state.
@@ -92,6 +96,8 @@ impl World {
             model: Model::new(),
             stats: RunStats::default(),
             now: START_TIME,
+            reported: START_TIME,
+            leader: 0,
             skews,
             audit_heads: BTreeMap::new(),
             recent: VecDeque::new(),
@@ -133,7 +139,7 @@ impl World {
         let mut log = Vec::new();
         let mut counts = BTreeMap::new();
         for step in 0..steps {
-            let clocks = (self.now, self.skews);
+            let clocks = (self.now, self.reported, self.skews);
             self.advance_time();
             let proposal = if step == 0 { propose::init(&mut self) } else { propose::next(&mut self, &state) };
             let entry = Entry { index: state.index() + 1, proposal };
@@ -144,7 +150,7 @@ impl World {
             let shape = event.map(|event| {
                 (event.action, event.outcome, event.detail.iter().map(|(name, _)| name.to_string()).collect::<Vec<_>>())
             });
-            // Node reports have no audit record, and many are needed to advance cluster time.
+            // Node reports have no audit record, and many are needed to advance time.
             let limit = match (&shape, outcome.reply) {
                 (_, Err(_)) => 1,
                 (Some(_), Ok(_)) => 3,
@@ -156,7 +162,7 @@ impl World {
                 state = next;
                 log.push(entry);
             } else {
-                (self.now, self.skews) = clocks;
+                (self.now, self.reported, self.skews) = clocks;
             }
         }
         log
@@ -179,6 +185,8 @@ impl World {
             _ => Millis(self.rng.below(2_000)),
         };
         self.now = self.now.after(elapsed);
+        // The time between two leaders is downtime.
+        self.leader += u64::from(self.rng.chance(2));
         if self.rng.chance(3) {
             // Move one clock to within an hour of true time, or correct it to within a second.
             let node = self.rng.index(self.skews.len());

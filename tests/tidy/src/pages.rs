@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::files::TextFile;
 
 /// Number of invariants in docs/invariants.md, which are numbered from 1.
-const INVARIANT_COUNT: usize = 18;
+const INVARIANT_COUNT: usize = 19;
 
 /// Reports relative links in a Markdown file whose target file or heading does not exist.
 pub fn check_links(root: &Path, page: &TextFile) -> Vec<String> {

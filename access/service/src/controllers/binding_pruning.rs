@@ -10,7 +10,7 @@ use state::{Command, RoleCommand};
 pub(super) async fn run(unsealed: Arc<UnsealedNode>) {
     while next_leader_tick(&unsealed, TICK_INTERVAL).await {
         let state = unsealed.state();
-        let expired = state.bindings_due(state.time()).take(PRUNED_PER_TICK);
+        let expired = state.bindings_due().take(PRUNED_PER_TICK);
         let commands = expired.map(|binding| Command::Role(RoleCommand::Prune(binding.clone()))).collect();
         prune(&unsealed, commands).await;
     }

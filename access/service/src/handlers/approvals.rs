@@ -1,8 +1,8 @@
 //! `ApprovalService`: manages changes that require approval from other admins (`docs/spec/approvals.md`).
 
 use audit::Detail;
+use kernel::common::clock;
 use kernel::common::etag::etag;
-use kernel::node::unsealed::effective_time;
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
@@ -108,7 +108,7 @@ impl Query<AccessFeature> for wire::ListApprovalsRequest {
         let after = page::parse_token(&self.page_token, |text| text.parse().ok())?;
         let size = page::size(self.page_size)?;
         let state = &context.state;
-        let now = effective_time(&context.state);
+        let now = clock::now(&context.state);
         let listing = list_page(&self.filter, "chancery.cluster.v1.Approval", size, after, |after, size| {
             let page = state.approvals(after.copied().map(Revision), size, now);
             let next = page.next.map(|id| id.0);

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use audit::Detail;
-use kernel::common::resource_name;
+use kernel::common::{clock, resource_name};
 use kernel::node::policies::documents;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::authz;
@@ -211,7 +211,7 @@ fn build_request(
         Resource::Alias(namespace, name) => Target::Alias(namespace.clone(), name.clone()),
         other => other.namespace().map_or(Target::Cluster, Target::Namespace),
     };
-    let now = given.time.as_ref().map_or_else(|| Ok(effective_time(state)), |given| time::time("time", given))?;
+    let now = given.time.as_ref().map_or_else(|| Ok(clock::now(state).wall), |given| time::time("time", given))?;
     let context = hypothetical::default_context(&principal, action, now);
     let authentication = Authentication { kind: context.credential, ..Authentication::default() };
     // Look up the resource as GetKey would. A replayed CreateKey then sees the labels of the key that it created.
@@ -244,7 +244,7 @@ fn build_request(
         request.resource = resource;
         request.roles.clear();
     } else {
-        let bindings = state.active_bindings(&principal, &request.groups, now);
+        let bindings = state.active_bindings(&principal, &request.groups, authz::moment_at(state, now));
         request.roles = policy::roles_on(&principal, bindings, &request.resource, &request.context.settings);
     }
     Ok((request, target))
@@ -253,7 +253,7 @@ fn build_request(
 /// Lists the bindings that give the request its roles. A namespace's admin sees only those of the namespace.
 fn covering_bindings(state: &State, parent: Option<&NamespaceName>, request: &Request) -> Vec<wire::CoveringBinding> {
     let Request { principal, groups, roles, resource, context, .. } = request;
-    let bindings = state.active_bindings(principal, groups, context.now).into_iter();
+    let bindings = state.active_bindings(principal, groups, authz::moment_at(state, context.now)).into_iter();
     bindings
         .filter(|binding| parent.is_none() || binding.scope.namespace() == parent)
         .filter(|binding| !policy::roles_on(principal, [*binding], resource, &context.settings).is_disjoint(roles))

@@ -7,8 +7,9 @@
 use std::sync::Arc;
 
 use crypto::hash::sha256;
+use kernel::common::clock;
 use kernel::node::Node;
-use kernel::node::unsealed::{StateView, expiry_time};
+use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::bearer::{encode_link_code, parse_link_code};
 use kernel::pipeline::context::{RequestContext, Response};
@@ -16,12 +17,11 @@ use kernel::pipeline::mutation;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::operation::CustomRequest;
 use kernel::request_fields;
-use kernel::wire::time;
 use proto::access::v1 as wire;
 use state::{AccessTokenCommand, Command, Reply, State};
 use types::{Millis, Reason, Refusal, RequestId, TokenId};
 
-use super::tokens::{access_token_grant, derive_id, hash_to_id, parse_ttl, reveal, token_name};
+use super::tokens::{access_token_grant, derive_id, expire_time, hash_to_id, parse_ttl, reveal, token_name};
 use crate::AccessFeature;
 use crate::limits;
 
@@ -72,8 +72,8 @@ impl Mutation<AccessFeature> for wire::CreateLoginLinkRequest {
         Ok(wire::CreateLoginLinkResponse {
             code: if self.validate_only { String::new() } else { encode_link_code(id, &secret) },
             name: token_name(id),
-            expire_time: time::timestamp(link.expires),
-            session_expire_time: time::timestamp(row.grant.expires),
+            expire_time: expire_time(context, link.expires),
+            session_expire_time: expire_time(context, row.grant.expires),
             console_url: String::new(),
             api_address: String::new(),
         })
@@ -87,7 +87,7 @@ impl Mutation<AccessFeature> for wire::RedeemLoginLinkRequest {
     /// Rejects an invalid or used code early, so that it causes no log entry and no audit record in the creator's name.
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
         let (id, code_hash) = parse_link_code(&self.code).ok_or_else(rejected)?;
-        let row = state.linked_access_token(&id, &code_hash, expiry_time(state)).ok_or_else(rejected)?;
+        let row = state.linked_access_token(&id, &code_hash, clock::now(state)).ok_or_else(rejected)?;
         let is_retry = self.retry_secret.len() >= RETRY_SECRET_BYTES_MIN
             && RequestId::parse(&self.request_id)
                 .is_some_and(|request_id| state.idempotency_record(&row.grant.principal, request_id).is_some());
@@ -105,7 +105,7 @@ impl Mutation<AccessFeature> for wire::RedeemLoginLinkRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let id = context.caller.token.ok_or_else(rejected)?;
         let (token, grant) = reveal(context, id, self.validate_only)?;
-        let expire_time = time::timestamp(grant.expires);
+        let expire_time = expire_time(context, grant.expires);
         let principal = grant.principal.to_string();
         Ok(wire::RedeemLoginLinkResponse { token, name: token_name(id), expire_time, principal })
     }

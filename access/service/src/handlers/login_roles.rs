@@ -7,11 +7,11 @@ use audit::{Detail, Text};
 use ca::pki::IpRange;
 use crypto::hash::sha256;
 use kernel::common::etag::etag;
-use kernel::common::resource_name;
+use kernel::common::{clock, resource_name};
 use kernel::keystore::key_sets::ClusterKeys;
 use kernel::keystore::keyring::Keyring;
-use kernel::node::unsealed::{StateView, effective_time};
-use kernel::pipeline::authn::{Caller, Credentials, check_unexpired};
+use kernel::node::unsealed::StateView;
+use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::bearer::certificate_id;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext};
@@ -22,10 +22,12 @@ use kernel::wire::{page, time};
 use proto::access::v1 as wire;
 use state::rows::{LoginJwts, LoginMethod, LoginRole, LoginRoleSettings};
 use state::{AccessTokenCommand, Command, LoginRoleCommand, Reply, State, TokenGrant, TokenOrigin};
-use types::{Authentication, LoginRoleName, Millis, Principal, Reason, Refusal, ResourceKind, SpiffeId, Time, TokenId};
+use types::{
+    Authentication, LoginRoleName, Millis, Moment, Principal, Reason, Refusal, ResourceKind, SpiffeId, Time, TokenId,
+};
 use zeroize::Zeroizing;
 
-use super::tokens::{derive_id, hash_to_id, new_grant, parse_ttl, renewable_command, reveal, token_name};
+use super::tokens::{derive_id, expire_time, hash_to_id, new_grant, parse_ttl, renewable_command, reveal, token_name};
 use crate::AccessFeature;
 use crate::limits::{
     CLIENT_CERTIFICATE_TTL_MAX, LOGIN_ROLE_MAX_TTL_DEFAULT, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX,
@@ -110,8 +112,9 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
         let name = parse_name(&self.name)?;
         let is_imported = !self.secret_id.is_empty();
         let (role, principal) = find(state, &name)?;
+        let now = clock::now(state);
         if !self.certificate.is_empty() {
-            return certificate_command(self, principal, effective_time(state));
+            return certificate_command(self, principal, now);
         }
         let period = self.period.as_ref().map(|period| time::parse_duration("period", period)).transpose()?;
         if period
@@ -128,14 +131,14 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
             Some(ttl) => AccessTokenCommand::CreateRenewable { id, token, ttl, max_expires: Time::NEVER },
             None => AccessTokenCommand::Create { id, token },
         };
-        let expires = effective_time(state).after(ttl);
         let authentication = Authentication::login_role();
         if self.fixed_token && is_imported {
             return Err(Refusal::invalid("a token cannot be imported: give the program a new one"));
         }
         if self.fixed_token {
             let id = derive_id(context);
-            let token = new_grant(context, id, principal, authentication, TokenOrigin::FixedToken, expires)?;
+            let token =
+                new_grant(context, id, principal, authentication, TokenOrigin::FixedToken, now.wall.after(ttl))?;
             return Ok(create(id, token).into());
         }
         if !role.settings.is_approle() {
@@ -151,7 +154,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
         }
         let (id, secret_hash) = hash_secret_id(context.keyring, state, &principal, &secret)?;
         let origin = TokenOrigin::SecretId { is_imported };
-        let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
+        let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires: now.at_most(ttl) });
         Ok(create(id, token).into())
     }
 
@@ -172,7 +175,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
             let is_shown = self.secret_id.is_empty() && !self.validate_only;
             (id, if is_shown { secret.as_str().to_owned() } else { String::new() }, grant.expires)
         };
-        Ok(wire::CreateLoginSecretResponse { secret, name: token_name(id), expire_time: time::timestamp(expires) })
+        Ok(wire::CreateLoginSecretResponse { secret, name: token_name(id), expire_time: expire_time(context, expires) })
     }
 }
 
@@ -200,7 +203,7 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
         let VerifiedLogin { settings, principal, origin, expires, .. } =
             verify(self, context.keyring, context.state, &context.caller.credentials())?;
         // A login gets its first lifetime even from a JWT that is about to expire, but no renewal beyond the JWT.
-        let now = effective_time(context.state);
+        let now = clock::now(context.state).wall;
         let latest = expires.max(now.after(settings.token_ttl));
         let max_expires = settings.token_max_ttl.map_or(Time::NEVER, |max| now.after(max).min(latest));
         renewable_command(context, principal, Authentication::login_role(), origin, settings.token_ttl, max_expires)
@@ -209,7 +212,7 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginResponse, Refusal> {
         let id = derive_id(context);
         let (token, grant) = reveal(context, id, self.validate_only)?;
-        let expire_time = time::timestamp(grant.expires);
+        let expire_time = expire_time(context, grant.expires);
         let principal = grant.principal.to_string();
         Ok(wire::LoginResponse { token, name: token_name(id), expire_time, principal })
     }
@@ -219,7 +222,7 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
 fn certificate_command(
     request: &wire::CreateLoginSecretRequest,
     principal: Principal,
-    now: Time,
+    now: Moment,
 ) -> Result<Command, Refusal> {
     if request.fixed_token || !request.secret_id.is_empty() || request.period.is_some() {
         return Err(Refusal::invalid("`certificate` is not allowed with `fixed_token`, `secret_id` or `period`"));
@@ -228,7 +231,7 @@ fn certificate_command(
         .map_err(|_| Refusal::invalid("`certificate` must be one X.509 certificate in DER"))?;
     let ttl = parse_ttl(request.ttl.as_ref(), CLIENT_CERTIFICATE_TTL_MAX, CLIENT_CERTIFICATE_TTL_MAX)?;
     let secret_hash = sha256(&request.certificate);
-    let expires = validity.end.min(now.after(ttl));
+    let expires = now.until(validity.end).min(now.at_most(ttl));
     let authentication = Authentication::login_role();
     let origin = TokenOrigin::Certificate;
     let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
@@ -242,7 +245,7 @@ fn verify<'a>(
     state: &'a State,
     credentials: &Credentials,
 ) -> Result<VerifiedLogin<'a>, Refusal> {
-    check_unexpired(state, |now| verify_at(request, keyring, state, credentials, now).map_err(rejected))
+    verify_at(request, keyring, state, credentials, clock::now(state)).map_err(rejected)
 }
 
 fn verify_at<'a>(
@@ -250,7 +253,7 @@ fn verify_at<'a>(
     keyring: &Keyring,
     state: &'a State,
     credentials: &Credentials,
-    now: Time,
+    now: Moment,
 ) -> Result<VerifiedLogin<'a>, String> {
     let has_jwt = !request.jwt.is_empty();
     if [&request.auth_path, &request.role, &request.secret_id].iter().any(|text| text.len() > LOGIN_ROLE_TEXT_BYTES_MAX)
@@ -266,7 +269,7 @@ fn verify_at<'a>(
     let (origin, credential, expires) = match row.settings.jwt() {
         Some(jwts) if request.secret_id.is_empty() => {
             let provider = state.identity_provider(&jwts.provider).ok_or("the role's identity provider was deleted")?;
-            let user = jwts.conditions.verify(&jwts.provider, &provider.config, &request.jwt, now);
+            let user = jwts.conditions.verify(&jwts.provider, &provider.config, &request.jwt, now.wall);
             let user = user.map_err(|rejection| format!("login role `{name}`: {}", rejection.reason))?;
             // A login would outlast the revocation of a JWT-SVID.
             let mut subjects = user.claims.get("sub").into_iter().flatten().filter_map(|sub| SpiffeId::parse(sub).ok());

@@ -1,8 +1,7 @@
 //! `OperatorService`: manages operators. Its role bindings are in `roles.rs`.
 
 use audit::Detail;
-use kernel::common::resource_name;
-use kernel::node::unsealed::effective_time;
+use kernel::common::{clock, resource_name};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext};
@@ -43,7 +42,7 @@ impl Mutation<AccessFeature> for wire::EnrollOperatorRequest {
         Ok(Command::Operator(OperatorCommand::Enroll {
             name: check_may_change(context, parse_operator_name(&self.operator_id)?)?,
             spki: ca::spki_hash(&self.spki),
-            expires: effective_time(context.state).after(ttl),
+            expires: clock::now(context.state).wall.after(ttl),
         }))
     }
 
@@ -134,7 +133,7 @@ impl Mutation<AccessFeature> for wire::RenewOperatorRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let expires = effective_time(context.state).after(principals::parse_enrollment_ttl(self.ttl.as_ref())?);
+        let expires = clock::now(context.state).wall.after(principals::parse_enrollment_ttl(self.ttl.as_ref())?);
         let name = check_may_change(context, resource_name::operator(&self.name)?)?;
         context.require_etag(&self.etag, OperatorCommand::Renew { name, expires }.into())
     }

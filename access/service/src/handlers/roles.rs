@@ -4,8 +4,8 @@
 //! proposal's preconditions keep those checks current (invariant 5).
 
 use audit::Detail;
-use kernel::common::resource_name;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::common::{clock, resource_name};
+use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext, is_admin};
 use kernel::pipeline::query::{Query, QueryContext};
@@ -41,7 +41,7 @@ impl Mutation<AccessFeature> for wire::GrantRoleRequest {
             return Err(Refusal::invalid("`expire_time` is output only: set `ttl` instead"));
         }
         check_may_change(context, &binding)?;
-        let expires = parse_ttl(self)?.map(|ttl| effective_time(context.state).after(ttl));
+        let expires = parse_ttl(self)?.map(|ttl| clock::now(context.state).wall.after(ttl));
         let command = match (self.binding.as_ref().and_then(|binding| binding.budget), expires) {
             (Some(budget), _) => RoleCommand::GrantWithBudget { binding, expires, budget: parse_budget(&budget)? },
             (None, None) => RoleCommand::Grant(binding),
@@ -85,7 +85,7 @@ impl Query<AccessFeature> for wire::ListBindingsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListBindingsResponse, Detail), Refusal> {
         let state: &State = &context.state;
         let namespace = context.target.containing_namespace();
-        let now = effective_time(state);
+        let now = clock::now(state);
         if let Some(name) = namespace {
             state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         }

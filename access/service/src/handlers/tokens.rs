@@ -9,10 +9,10 @@ use std::sync::Arc;
 use access::provider::{JwtRejection, VerifiedUser};
 use audit::Detail;
 use crypto::hash::sha256;
-use kernel::common::resource_name;
+use kernel::common::{clock, resource_name};
 use kernel::node::Node;
 use kernel::node::https_fetch::ProviderFetcher;
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::aws_credentials::AwsCredentials;
@@ -30,7 +30,8 @@ use proto::access::v1 as wire;
 use serde_json::{Map, Value};
 use state::{AccessTokenCommand, AccessTokenKind, AwsSession, Command, Reply, State, TokenGrant, TokenOrigin, rows};
 use types::{
-    Action, Authentication, Millis, NamespaceName, Principal, Reason, Refusal, ResourceKind, Revision, Time, TokenId,
+    Action, Authentication, EarlierDeadline, Millis, Moment, NamespaceName, Principal, Reason, Refusal, ResourceKind,
+    Revision, Time, TokenId,
 };
 
 use crate::AccessFeature;
@@ -104,7 +105,7 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
         // The identity provider may have changed since the caller was authenticated.
         let user_info = context.caller.user_info.as_deref();
         let (id, user, ttl) = verify_id_token(context.state, &self.id_token, user_info).map_err(rejected)?;
-        let expires = effective_time(context.state).after(ttl);
+        let expires = clock::now(context.state).wall.after(ttl);
         let token =
             new_grant(context, id, Principal::User(user.user), user.authentication, TokenOrigin::IdToken, expires)?;
         Ok(AccessTokenCommand::Create { id, token }.into())
@@ -113,7 +114,7 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginResponse, Refusal> {
         let id = context.caller.token.ok_or_else(|| Refusal::new(Reason::Internal, "the login has no ID"))?;
         let (token, grant) = reveal(context, id, self.validate_only)?;
-        let expire_time = time::timestamp(grant.expires);
+        let expire_time = expire_time(context, grant.expires);
         let principal = grant.principal.to_string();
         Ok(wire::LoginResponse { token, name: token_name(id), expire_time, principal })
     }
@@ -152,11 +153,12 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
             let token = access_token_grant(context, id, ttl)?;
             return Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }));
         };
+        let now = clock::now(context.state);
         let (origin, credential_expiry) = match parent_token(context.state, caller)? {
-            Some((id, parent)) => (TokenOrigin::Parent(id), parent.max_expires()),
+            Some((id, parent)) => (TokenOrigin::Parent(id), parent.max_expires().time(now)),
             None => caller.token_origin(context.state).ok_or_else(cannot_create_tokens)?,
         };
-        let max_expires = effective_time(context.state).after(max_ttl).min(credential_expiry);
+        let max_expires = now.wall.after(max_ttl).min(credential_expiry);
         let authentication = Authentication { is_token: true, ..caller.authentication.clone() };
         renewable_command(context, caller.principal.clone(), authentication, origin, ttl, max_expires)
     }
@@ -164,7 +166,7 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let id = derive_id(context);
         let (token, grant) = reveal(context, id, self.validate_only)?;
-        let expire_time = time::timestamp(grant.expires);
+        let expire_time = expire_time(context, grant.expires);
         let principal = grant.principal.to_string();
         Ok(wire::CreateAccessTokenResponse { token, name: token_name(id), expire_time, principal })
     }
@@ -179,18 +181,19 @@ impl Query<AccessFeature> for wire::CreateAwsCredentialsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::AwsCredentials, Detail), Refusal> {
         let state = &context.state;
         let caller = context.caller;
-        let now = effective_time(&context.state);
+        let now = clock::now(&context.state);
         let (origin, latest_expiry) = match parent_token(state, caller)? {
-            Some((id, parent)) => (TokenOrigin::Parent(id), parent.expires()),
+            Some((id, parent)) => (TokenOrigin::Parent(id), parent.expires().time(now)),
             None => match caller.token_origin(state).ok_or_else(cannot_create_tokens)? {
                 // AWS's clients replace credentials 15 minutes before they expire, and a JWT often lasts only 5.
                 (origin @ (TokenOrigin::Svid { .. } | TokenOrigin::Jwt { .. }), expiry) => {
-                    (origin, expiry.max(now.after(limits::AWS_CREDENTIALS_TTL)))
+                    (origin, expiry.max(now.wall.after(limits::AWS_CREDENTIALS_TTL)))
                 }
                 other => other,
             },
         };
         let (namespace, account_id) = aws_account(state, caller, &self.namespace)?;
+        let expires = now.wall.after(aws_credentials_ttl(&self)?).min(latest_expiry);
         let session = AwsSession {
             principal: caller.principal.clone(),
             authentication: Authentication { is_token: true, ..caller.authentication.clone() },
@@ -198,17 +201,17 @@ impl Query<AccessFeature> for wire::CreateAwsCredentialsRequest {
             origin,
             namespace,
             created: Revision(state.index()),
-            expires: now.after(aws_credentials_ttl(&self)?).min(latest_expiry),
+            expires: now.until(expires),
         };
         let AwsCredentials { session_token, secret_access_key } =
             AwsCredentials::issue(context.unsealed, state, &session)?;
         let access_key_id = aws_access_key_id(&session_token);
-        let detail = Detail::new().text("access_key_id", &access_key_id).text("expires", &session.expires.to_rfc3339());
+        let detail = Detail::new().text("access_key_id", &access_key_id).text("expires", &expires.to_rfc3339());
         let credentials = wire::AwsCredentials {
             secret_access_key: secret_access_key.to_string(),
             access_key_id,
             session_token,
-            expire_time: time::timestamp(session.expires),
+            expire_time: time::timestamp(expires),
             principal: session.principal.to_string(),
             account_id,
         };
@@ -223,9 +226,9 @@ impl Mutation<AccessFeature> for wire::RenewAccessTokenRequest {
     /// minute if that is more.
     fn redundant_response(&self, state: &State, caller: &Caller) -> Option<wire::AccessToken> {
         let id = caller.token?;
-        let now = effective_time(state);
+        let now = clock::now(state);
         let row = state.access_token(&id)?;
-        let gain = now.after(row.period()?).since(row.expires());
+        let gain = now.wall.after(row.period()?).since(row.expires().time(now));
         (gain < Millis(row.period()?.0 / 100).min(RENEWAL_INTERVAL_MAX)).then(|| to_wire(id, row, now))
     }
 
@@ -236,7 +239,7 @@ impl Mutation<AccessFeature> for wire::RenewAccessTokenRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::AccessToken, Refusal> {
-        renewable_token(context).map(|(id, row)| to_wire(id, row, effective_time(context.state)))
+        renewable_token(context).map(|(id, row)| to_wire(id, row, clock::now(context.state)))
     }
 }
 
@@ -260,7 +263,7 @@ impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
             .state
             .identity_provider(&provider)
             .ok_or_else(|| Refusal::not_found(ResourceKind::IdentityProvider, &provider))?;
-        let expires = effective_time(context.state).after(scim_token_ttl(self)?);
+        let expires = clock::now(context.state).wall.after(scim_token_ttl(self)?);
         let authentication = Authentication { is_token: true, ..Authentication::default() };
         let id = derive_id(context);
         let token =
@@ -271,7 +274,11 @@ impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let id = derive_id(context);
         let (token, grant) = reveal(context, id, self.validate_only)?;
-        Ok(wire::CreateScimTokenResponse { token, name: token_name(id), expire_time: time::timestamp(grant.expires) })
+        Ok(wire::CreateScimTokenResponse {
+            token,
+            name: token_name(id),
+            expire_time: expire_time(context, grant.expires),
+        })
     }
 }
 
@@ -279,7 +286,7 @@ impl Query<AccessFeature> for wire::ListAccessTokensRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListAccessTokensResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, TokenId::from_hex)?;
         let size = page::size(self.page_size)?;
-        let now = effective_time(&context.state);
+        let now = clock::now(&context.state);
         let page = list_page(&self.filter, "chancery.access.v1.AccessToken", size, after, |after, size| {
             context.state.listed_access_tokens(now, after, size).map(|(id, row)| to_wire(*id, row, now))
         })?;
@@ -402,7 +409,7 @@ pub(super) fn access_token_grant(
 ) -> Result<Box<TokenGrant>, Refusal> {
     let caller = context.caller;
     let (origin, credential_expiry) = caller.token_origin(context.state).ok_or_else(cannot_create_tokens)?;
-    let expires = effective_time(context.state).after(ttl).min(credential_expiry);
+    let expires = clock::now(context.state).wall.after(ttl).min(credential_expiry);
     let authentication = Authentication { is_token: true, ..caller.authentication.clone() };
     new_grant(context, id, caller.principal.clone(), authentication, origin, expires)
 }
@@ -417,7 +424,8 @@ pub(super) fn renewable_command(
     max_expires: Time,
 ) -> Result<Command, Refusal> {
     let id = derive_id(context);
-    let expires = effective_time(context.state).after(ttl).min(max_expires);
+    let now = clock::now(context.state);
+    let expires = now.until(now.wall.after(ttl).min(max_expires));
     let secret_hash = sha256(context.keyring.token_secret(context.state.root_epoch(), id)?.expose());
     let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
     Ok(Command::AccessToken(AccessTokenCommand::CreateRenewable { id, token, ttl, max_expires }))
@@ -443,7 +451,7 @@ fn aws_account(state: &State, caller: &Caller, requested: &str) -> Result<(Names
     };
     let has_role = || {
         let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
-        let bindings = state.active_bindings(&caller.principal, &groups, effective_time(state));
+        let bindings = state.active_bindings(&caller.principal, &groups, clock::now(state));
         bindings.iter().any(|binding| binding.scope.namespace().is_none_or(|scope| *scope == name))
     };
     let is_visible = name == NamespaceName::default_namespace() || own.as_ref() == Some(&name) || has_role();
@@ -479,10 +487,11 @@ pub(super) fn new_grant(
     expires: Time,
 ) -> Result<Box<TokenGrant>, Refusal> {
     let secret_hash = sha256(context.keyring.token_secret(context.state.root_epoch(), id)?.expose());
-    let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
+    let now = clock::now(context.state);
+    let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires: now.until(expires) });
     // A concurrent attempt of the same request may have created the token. `apply` recognizes such a retry.
     if context.state.idempotency_record(&context.caller.principal, context.request_id).is_none() {
-        context.state.check_new_access_token(&id, &token, effective_time(context.state))?;
+        context.state.check_new_access_token(&id, &token, now)?;
     }
     Ok(token)
 }
@@ -503,6 +512,11 @@ pub(super) fn reveal<'a>(
     }
     let secret = context.keyring.find_token_secret(id, &grant.secret_hash).ok_or_else(unavailable)?;
     Ok((encode_token(id, &secret), grant))
+}
+
+/// Returns when a token or login link expires, for a response.
+pub(super) fn expire_time(context: &MutationContext<'_>, expires: EarlierDeadline) -> Option<prost_types::Timestamp> {
+    time::timestamp(expires.time(clock::now(context.state)))
 }
 
 /// Returns a new token's lifetime, and its maximum lifetime if it is renewable.
@@ -538,7 +552,7 @@ pub(super) fn token_name(id: TokenId) -> String {
     format!("accessTokens/{id}")
 }
 
-fn to_wire(id: TokenId, row: &rows::AccessToken, now: Time) -> wire::AccessToken {
+fn to_wire(id: TokenId, row: &rows::AccessToken, now: Moment) -> wire::AccessToken {
     let grant = &row.grant;
     let kind = row.grant.kind();
     let credential = if kind == AccessTokenKind::Created { grant.authentication.kind.as_str() } else { "" };
@@ -548,9 +562,9 @@ fn to_wire(id: TokenId, row: &rows::AccessToken, now: Time) -> wire::AccessToken
         principal: grant.principal.to_string(),
         credential: credential.to_owned(),
         mfa: grant.authentication.mfa,
-        create_time: time::timestamp(row.created),
-        expire_time: time::timestamp(row.expires()),
+        create_time: time::timestamp(row.created.time(now)),
+        expire_time: time::timestamp(row.expires().time(now)),
         period: row.period().map(time::duration),
-        expired: row.expires() <= now,
+        expired: row.expires().has_passed(now),
     }
 }

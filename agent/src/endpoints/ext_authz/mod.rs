@@ -103,9 +103,9 @@ impl Enforcer {
         let view = Arc::clone(&self.context.view.borrow());
         let snapshot = require_snapshot(&view)?;
         let destinations = attestation.destinations(&self.context, process, snapshot).await;
-        let destination = Destination::select(&destinations, check.destination, snapshot.clock().expiry_time())?;
-        let decide =
-            || decide(check, destination, snapshot, mesh.current(), &self.caches, snapshot.clock().expiry_time());
+        let now = || snapshot.clock().now().expiry_time();
+        let destination = Destination::select(&destinations, check.destination, now())?;
+        let decide = || decide(check, destination, snapshot, mesh.current(), &self.caches, now());
         let Verdict { record, denial } = self.policy_time.run(&destination.namespace, decide).await;
         if let Some(denial) = &denial {
             self.log_denial(&record, denial);

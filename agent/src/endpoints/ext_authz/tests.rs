@@ -13,8 +13,8 @@ use ca::{
 use crypto::sign::P256Signer;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use types::{
-    AgentName, IdentityProviderName, MeshMode, Millis, NamespaceName, NodeId, Posture, PostureReport, Principal,
-    RiskLevel, Signals, SpiffeId, Time, TrustDomain, UserId,
+    AgentName, IdentityProviderName, MeshMode, Millis, Moment, NamespaceName, NodeId, Posture, PostureReport,
+    Principal, RiskLevel, Signals, SpiffeId, Time, TrustDomain, UserId,
 };
 
 use super::decision::{Caches, Check, HttpCheck, Verdict, decide};
@@ -98,8 +98,8 @@ impl Ca {
         let authority =
             Authority::generated(NodeId(1), root.into_der(), jwt_signer.public_point(), &trust_domain, START);
         let mut authority = authority.expect("lints");
-        authority.advance(Step::Publish, START, 1).expect("published");
-        authority.advance(Step::Activate, START, 1).expect("active");
+        authority.advance(Step::Publish, Moment::start(START), 1).expect("published");
+        authority.advance(Step::Activate, Moment::start(START), 1).expect("active");
         Self { trust_domain, authority, signer, jwt_signer }
     }
 

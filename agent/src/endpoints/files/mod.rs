@@ -112,7 +112,7 @@ impl FileWriter {
         views.mark_read(view, [&selected.workload, &delivered]);
         // Sending fails only while the agent is stopping.
         let _ = context.svid_requests.send([selected.workload.clone(), delivered.clone()].into()).await;
-        let (svid, replaced) = match view.svid_status(&delivered) {
+        let (svid, replaced) = match view.deliverable(&delivered) {
             SvidStatus::Ready(svid) => (svid, true),
             SvidStatus::Replacing(svid) => (svid, false),
             // Keep the existing files, which stay usable until their certificate expires.

@@ -118,9 +118,9 @@ impl<U: Upstream> WorkloadApi<U> {
         let matched = self.context.attest_and_match_any(peer, snapshot).await?;
         let mut bundles = federated_bundles(&matched, snapshot);
         bundles.push(snapshot.bundle());
-        let now = snapshot.clock().expiry_time();
+        let now = snapshot.clock().now().expiry_time();
         let verified = ca::jwt::verify(&request.svid, &request.audience, &bundles, now);
-        let mut svid = verified.map_err(|reason| match (&reason, snapshot.clock().skew_warning()) {
+        let mut svid = verified.map_err(|reason| match (&reason, snapshot.clock().now().skew_warning()) {
             (JwtRefusal::Time, Some(skew)) => Status::invalid_argument(format!("{reason}; {skew}")),
             _ => Status::invalid_argument(reason.to_string()),
         })?;

@@ -48,7 +48,7 @@ impl ResponseBuilder for X509SvidBuilder {
         let mut svids = Vec::new();
         let mut failure = None;
         for (entry_match, hint) in with_unique_hints(matched) {
-            match view.svid_status(&entry_match.workload) {
+            match view.deliverable(&entry_match.workload) {
                 SvidStatus::Pending => return Ok(BuildResult::Pending),
                 SvidStatus::Failed(error) => failure = Some(error),
                 SvidStatus::Ready(svid) | SvidStatus::Replacing(svid) => {

@@ -105,7 +105,7 @@ async fn restore_policy(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &Cancellati
 fn encode_policy(policy: &MeshPolicy, confirmed: Duration) -> Result<SecretBytes, String> {
     let (trust_domain, changes) = policy.to_changes();
     let now = Moment::now();
-    let age = Millis(u64::try_from(now.uptime.saturating_sub(confirmed).as_millis()).unwrap_or(u64::MAX));
+    let age = Millis::from_std(now.uptime.saturating_sub(confirmed));
     let confirmed = Moment { uptime: confirmed, wall: now.wall.before(age), ..now };
     encode(&StoredPolicy { confirmed, trust_domain, changes })
 }

@@ -24,7 +24,7 @@ pub(crate) async fn watch_mesh<U: Upstream>(upstream: Arc<U>, mesh: MeshHandle) 
         mesh.0.is_streaming.store(false, Ordering::Relaxed);
         match result {
             Ok(()) => tracing::info!("the mesh stream has ended; reconnecting"),
-            Err(error @ UpstreamError::Refused(_)) => {
+            Err(error @ (UpstreamError::Refused(_) | UpstreamError::EnrollmentExpired(_))) => {
                 mesh.publish(Err("agent_rejected"));
                 tracing::error!(%error, "this agent may not receive policies, so it fails closed; retrying");
             }

@@ -18,8 +18,9 @@ use kernel::node::rate_limits::AuditPressure;
 use kernel::node::unsealed::UnsealedNode;
 use kernel::node::{Node, audit_logs, audit_placement};
 use proto::member::v1::{GetAuditPressureRequest, GetAuditPressureResponse};
+use state::rows::AuditLog;
 use state::{AuditCommand, Command, PruneCause};
-use types::{Millis, NodeId, Refusal, Time};
+use types::{Millis, NodeId, Refusal, RunningTime};
 
 use crate::metrics::AuditMetrics;
 
@@ -162,18 +163,10 @@ impl Retention {
     /// Returns the oldest segments of `log` that end at or before `until`, and that may be pruned for `cause`.
     async fn candidates(&self, log: LogName, cause: PruneCause, until: u64) -> Result<Vec<SegmentInfo>, Refusal> {
         let state = self.unsealed.state();
-        let now = self.unsealed.now();
         let row = state.audit_log(log);
-        let archived = row.archive_end;
         let prunable = state.audit_prunable(log).max(row.pruned.size()).min(until);
-        // An unconfirmed clock jump prunes nothing by age. Pruning by size cannot wait, or calls would fail.
-        let cluster_time = if cause == PruneCause::Age { state.earliest_time() } else { state.time() };
-        let policy = PrunePolicy::new(&self.node.config.audit, cause, cluster_time.min(now));
-        let is_allowed = move |segment: &SegmentInfo| {
-            let end = segment.end.size();
-            end <= prunable && policy.allows(segment.last_record, end <= archived)
-        };
-        Ok(self.unsealed.audit.oldest_segments(log, PRUNE_SEGMENTS_MAX, now, is_allowed).await?)
+        let end = prunable.min(prunable_by_policy(&self.node.config.audit, cause, &row, state.now().running));
+        Ok(self.unsealed.audit.oldest_segments(log, PRUNE_SEGMENTS_MAX, end).await?)
     }
 
     async fn propose(&self, log: LogName, start: Frontier, cause: PruneCause) -> Result<(), Refusal> {
@@ -286,24 +279,15 @@ impl Retention {
     }
 }
 
-/// The cutoff times for one [`PruneCause`]. Records written before their cutoff may be pruned.
-#[derive(Clone, Copy, Debug)]
-struct PrunePolicy {
-    archived_before: Time,
-    unarchived_before: Time,
-}
-
-impl PrunePolicy {
-    fn new(config: &AuditConfig, cause: PruneCause, now: Time) -> Self {
-        let (archived_before, unarchived_age) = match cause {
-            PruneCause::Age => (now.before(config.max_age), config.archive.is_none().then_some(config.max_age)),
-            PruneCause::Size => (Time::NEVER, (config.when_full == WhenFull::Prune).then_some(config.min_age)),
-        };
-        Self { archived_before, unarchived_before: unarchived_age.map_or(Time::EPOCH, |age| now.before(age)) }
-    }
-
-    fn allows(self, written: Time, is_archived: bool) -> bool {
-        written < if is_archived { self.archived_before } else { self.unarchived_before }
+/// Returns the number of records, counted from index 0, that the settings allow to prune for `cause`. Their age is
+/// measured in running time, so neither the clocks nor the dates of the records matter.
+fn prunable_by_policy(config: &AuditConfig, cause: PruneCause, row: &AuditLog, now: RunningTime) -> u64 {
+    let older_than = |age| row.count_older_than(age, now);
+    match (cause, config.when_full) {
+        (PruneCause::Age, _) if config.archive.is_none() => older_than(config.max_age),
+        (PruneCause::Age, _) => older_than(config.max_age).min(row.archive_end),
+        (PruneCause::Size, WhenFull::Prune) => older_than(config.min_age).max(row.archive_end),
+        (PruneCause::Size, WhenFull::Refuse) => row.archive_end,
     }
 }
 
@@ -361,7 +345,7 @@ fn over_fair_share<'a>(
 #[cfg(test)]
 mod tests {
     use config::{Config, Settings};
-    use types::{NamespaceName, NodeId};
+    use types::{NamespaceName, NodeId, Time};
 
     use super::*;
 
@@ -400,13 +384,16 @@ mod tests {
 
     #[test]
     fn policy_protects_young_and_unarchived_records() {
-        let now = Time(Millis::from_days(1_000).0);
+        let now = Millis::from_days(1_000).0;
         // Whether records that are 1 hour, 2 days and 500 days old may be pruned.
         let check = |settings: &str, cause, is_archived, expected: [bool; 3]| {
             let settings: Settings = toml::from_str(&format!("data_dir = '/data'\n{settings}")).expect("valid TOML");
-            let policy = PrunePolicy::new(&Config::resolve(settings).expect("valid settings").audit, cause, now);
-            let ages = [Millis::from_hours(1), Millis::from_days(2), Millis::from_days(500)];
-            assert_eq!(ages.map(|age| policy.allows(now.before(age), is_archived)), expected);
+            let config = Config::resolve(settings).expect("valid settings").audit;
+            let ages = [Millis::from_days(500), Millis::from_days(2), Millis::from_hours(1)];
+            let sizes = ages.into_iter().map(|age| RunningTime(now - age.0)).zip(1..).collect();
+            let row = AuditLog { sizes, archive_end: if is_archived { 3 } else { 0 }, ..AuditLog::default() };
+            let end = prunable_by_policy(&config, cause, &row, RunningTime(now));
+            assert_eq!([2, 1, 0].map(|index| index < end), expected);
         };
         let archive = "audit.archive.url = 's3://bucket/audit'";
         check("", PruneCause::Size, false, [false, true, true]);

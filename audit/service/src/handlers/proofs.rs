@@ -6,7 +6,8 @@ use std::time::Duration;
 use ::audit::manifest::{Manifest, Part};
 use ::audit::{Chunk, Detail, Hash, LogName, Record};
 use audit_store::{InclusionProof, ReadError};
-use kernel::node::unsealed::{UnsealedNode, effective_time};
+use kernel::common::clock;
+use kernel::node::unsealed::UnsealedNode;
 use kernel::node::{audit_logs, audit_placement, audit_signer};
 use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::pipeline::relay::{RelayedQuery, SLOW_RELAY_TIMEOUT};
@@ -34,7 +35,7 @@ impl Query<AuditFeature> for wire::GetHeadsRequest {
         let heads = state.audit_heads();
         let gaps = state.audit_gaps();
         let before_gaps = state.audit_heads_before_lost();
-        let manifest = Manifest { cluster, at: effective_time(&state), heads, gaps, before_gaps };
+        let manifest = Manifest { cluster, at: clock::now(&state).wall, heads, gaps, before_gaps };
         let mut checkpoints = BTreeMap::new();
         let mut archived_sizes = BTreeMap::new();
         for Part { name, head, .. } in manifest.parts() {

@@ -241,7 +241,7 @@ fn search_context_pseudonym(
     let may_encrypt_in = |name: &NamespaceName| may(Action::Encrypt, &Target::Ciphertext(name.clone(), None));
     let (may_encrypt, place) = if may(action, &Target::Cluster) {
         let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
-        let bindings = state.active_bindings(&caller.principal, &groups, unsealed.now());
+        let bindings = state.active_bindings(&caller.principal, &groups, kernel::common::clock::now(state));
         let default = NamespaceName::default_namespace();
         (bindings.iter().any(|binding| may_encrypt_in(binding.scope.namespace().unwrap_or(&default))), "any")
     } else {

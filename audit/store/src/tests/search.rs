@@ -257,3 +257,19 @@ async fn page_of_large_records_fits_in_a_response() {
     let all = search_all(&store, &Query::default(), 1_000).await;
     assert!(all.iter().map(|record| record.index).eq((0..1_000_u64).rev()));
 }
+
+#[tokio::test]
+async fn search_by_time_finds_records_on_both_sides_of_a_step_back() {
+    let dir = tempfile::tempdir().expect("creates a directory");
+    let store = open(dir.path(), &[]).expect("opens");
+    for (index, at) in [100, 900, 101, 5, 102, 900, 103].into_iter().enumerate() {
+        if index == 4 {
+            store.shared.own.rotate(audit::Frontier::new()).await.expect("rotates");
+        }
+        store.append(Event { at: Time(at), ..event(0) }, Synced).await.expect("recorded");
+    }
+    store.compress_closed().await.expect("compresses");
+    let query = Query { from: Some(Time(100)), until: Some(Time(200)), ..Query::default() };
+    let found: Vec<u64> = search_all(&store, &query, 1).await.iter().map(|record| record.index).collect();
+    assert_eq!(found, [6, 4, 2, 0]);
+}

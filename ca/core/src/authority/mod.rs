@@ -5,9 +5,9 @@
 
 use crypto::sign::POINT_BYTES;
 use serde::{Deserialize, Serialize};
-use types::{NodeId, Reason, Refusal, SpkiHash, Time, TrustDomain, named_enum};
+use types::{LaterDeadline, Moment, NodeId, Reason, Refusal, SpkiHash, Time, TrustDomain, named_enum};
 
-use crate::limits::{AUTHORITY_DRAIN_PERIOD, BUNDLE_ROOTS_MAX};
+use crate::limits::{AUTHORITY_DRAIN_PERIOD, AUTHORITY_LIFETIME, BUNDLE_ROOTS_MAX, SVID_BACKDATE};
 use crate::lint;
 
 named_enum! {
@@ -54,16 +54,16 @@ pub struct Authority {
     pub key: SpkiHash,
     /// The self-signed certificate in DER.
     pub certificate: Vec<u8>,
-    /// The lifecycle state.
+    /// The lifecycle state. To find out whether the authority can sign, use [`Self::state_at`].
     pub state: AuthorityState,
     /// When the authority was recorded in the cluster.
     pub generated: Time,
     /// When the authority entered the bundle.
-    pub published: Option<Time>,
+    pub published: Option<Moment>,
     /// When the authority started signing.
-    pub activated: Option<Time>,
+    pub activated: Option<Moment>,
     /// When the authority stopped signing, by entering the `Draining` or `Tainted` state.
-    pub deactivated: Option<Time>,
+    pub deactivated: Option<Moment>,
     /// The certificate's NotAfter.
     pub not_after: Time,
     /// The public key for JWT-SVIDs, as an uncompressed P-256 point. It is published, activated and retired together
@@ -134,13 +134,42 @@ impl Authority {
         self.not_after.before(AUTHORITY_DRAIN_PERIOD)
     }
 
+    /// Returns the certificate's NotBefore.
+    #[must_use]
+    pub const fn not_before(&self) -> Time {
+        self.not_after.before(AUTHORITY_LIFETIME).before(SVID_BACKDATE)
+    }
+
+    /// Returns true if the certificate's dates allow signing at `now`.
+    #[must_use]
+    pub fn is_valid(&self, now: Time) -> bool {
+        (self.not_before()..self.signing_deadline()).contains(&now)
+    }
+
+    /// Returns the state that is in effect at `now`. An active or published authority counts as draining while it is
+    /// not valid. Its record does not change, so it works again if wrong clocks are corrected.
+    #[must_use]
+    pub fn state_at(&self, now: Time) -> AuthorityState {
+        match self.state {
+            AuthorityState::Published | AuthorityState::Active if !self.is_valid(now) => AuthorityState::Draining,
+            state => state,
+        }
+    }
+
+    /// Returns the deadline after which the certificate has expired, even if the clocks are ahead.
+    #[must_use]
+    pub fn expiry(&self) -> LaterDeadline {
+        let published = self.published.unwrap_or_default();
+        published.at_least(self.not_after.since(published.wall))
+    }
+
     /// Applies a state transition. `sequence` is the bundle's sequence number after the transition; `Publish` and
     /// `Taint` store it in the authority.
     ///
     /// # Errors
     /// Returns `PreconditionFailed` if the transition is not allowed in the current state, for example because an
     /// earlier Raft log entry already applied it.
-    pub fn advance(&mut self, step: Step, now: Time, sequence: u64) -> Result<(), Refusal> {
+    pub fn advance(&mut self, step: Step, now: Moment, sequence: u64) -> Result<(), Refusal> {
         use AuthorityState as S;
         match (self.state, step) {
             (S::Generated, Step::Publish) => {
@@ -148,7 +177,7 @@ impl Authority {
                 self.published_sequence = sequence;
                 self.state = S::Published;
             }
-            (S::Published, Step::Activate) if now < self.signing_deadline() => {
+            (S::Published, Step::Activate) if self.is_valid(now.wall) => {
                 self.activated = Some(now);
                 self.state = S::Active;
             }

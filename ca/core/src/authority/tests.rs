@@ -5,7 +5,7 @@ use expect_test::expect;
 use types::{Millis, NodeId, TrustDomain};
 
 use super::*;
-use crate::testkit::{NOW, TestCa};
+use crate::testkit::{NOW, START, TestCa};
 
 const STEPS: [Step; 5] = [Step::Publish, Step::Activate, Step::Drain, Step::Retire, Step::Taint];
 
@@ -18,7 +18,7 @@ fn state_transition_table() {
         for step in STEPS {
             let mut authority = TestCa::new("example.org").authority;
             authority.state = state;
-            let next = authority.advance(step, NOW, 9).map(|()| authority.state.to_string());
+            let next = authority.advance(step, START, 9).map(|()| authority.state.to_string());
             table += &format!(" {step:?}: {:<10}", next.unwrap_or_else(|_| "-".to_owned()));
         }
         table = format!("{}\n", table.trim_end());
@@ -40,21 +40,31 @@ fn activation_fails_after_signing_deadline() {
     authority.state = AuthorityState::Published;
     let last = authority.signing_deadline();
     assert_eq!(
-        authority.clone().advance(Step::Activate, last, 9).map_err(|r| r.reason),
+        authority.clone().advance(Step::Activate, Moment::start(last), 9).map_err(|r| r.reason),
         Err(Reason::PreconditionFailed)
     );
-    assert!(authority.advance(Step::Activate, last.before(Millis(1)), 9).is_ok());
+    assert!(authority.advance(Step::Activate, Moment::start(last.before(Millis(1))), 9).is_ok());
+}
+
+#[test]
+fn authority_is_active_only_within_its_dates() {
+    let test_ca = TestCa::new("example.org");
+    let authority = &test_ca.authority;
+    let first = test_ca.parsed_root().not_before;
+    let end = authority.signing_deadline();
+    let times = [first.before(Millis(1)), first, end.before(Millis(1)), end];
+    assert_eq!(times.map(|now| authority.state_at(now) == AuthorityState::Active), [false, true, true, false]);
 }
 
 #[test]
 fn transitions_record_timestamps() {
     let test_ca = TestCa::new("example.org");
     let mut authority = test_ca.authority;
-    assert_eq!((authority.generated, authority.published, authority.activated), (NOW, Some(NOW), Some(NOW)));
+    assert_eq!((authority.generated, authority.published, authority.activated), (NOW, Some(START), Some(START)));
     assert_eq!(authority.published_sequence, 1);
-    authority.advance(Step::Drain, NOW.after(Millis(5)), 2).expect("drains");
-    authority.advance(Step::Taint, NOW.after(Millis(9)), 3).expect("taints");
-    assert_eq!(authority.deactivated, Some(NOW.after(Millis(5))), "tainting keeps the time at which signing stopped");
+    authority.advance(Step::Drain, START.after(Millis(5)), 2).expect("drains");
+    authority.advance(Step::Taint, START.after(Millis(9)), 3).expect("taints");
+    assert_eq!(authority.deactivated, Some(START.after(Millis(5))), "tainting keeps the time at which signing stopped");
     assert_eq!(authority.published_sequence, 1, "later steps keep the published sequence");
 }
 

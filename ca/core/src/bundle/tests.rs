@@ -6,7 +6,7 @@ use expect_test::expect;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::testkit::{NOW, TestCa};
+use crate::testkit::{NOW, START, TestCa};
 use crate::{AuthorityState, CaError, Step};
 
 fn to_json_value(bundle: &Bundle) -> Value {
@@ -159,7 +159,7 @@ fn roots_are_listed_oldest_first() {
     let mut first = TestCa::new("example.org").authority;
     let second = TestCa::new("example.org").authority;
     first.generated = NOW.before(Millis(1));
-    first.advance(Step::Drain, NOW, 2).expect("drains");
+    first.advance(Step::Drain, START, 2).expect("drains");
     let domain = TrustDomain::parse("example.org").expect("valid trust domain");
     let bundle = Bundle::from_authorities(domain, 1, [&second, &first]);
     assert_eq!(bundle.roots, [first.certificate.clone(), second.certificate.clone()]);

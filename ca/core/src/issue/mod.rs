@@ -168,12 +168,7 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
         if self.key != authority.key {
             return Err(CaError::KeyMismatch.into());
         }
-        check_can_sign(authority, now)?;
-        if now < self.certificate.not_before {
-            let message = "this node's authority is not valid yet because the clock was ahead when it was generated; try another node";
-            return Err(Refusal::new(Reason::NoAuthority, message).into());
-        }
-        Ok(())
+        Ok(check_can_sign(authority, now)?)
     }
 
     /// Issues an X.509-SVID. It has one URI SAN, and the first DNS name, if any, as its common name.
@@ -248,10 +243,11 @@ impl<S> std::fmt::Debug for Issuer<S> {
 
 /// Checks that an authority may sign certificates and tokens at `now`.
 pub(crate) fn check_can_sign(authority: &Authority, now: Time) -> Result<(), Refusal> {
-    if authority.state == AuthorityState::Active && now < authority.signing_deadline() {
+    let state = authority.state_at(now);
+    if state == AuthorityState::Active {
         return Ok(());
     }
-    let message = format!("this node's authority is {} and cannot sign now; try another node", authority.state);
+    let message = format!("this node's authority is {state} and cannot sign now; try another node");
     Err(Refusal::new(Reason::NoAuthority, message))
 }
 

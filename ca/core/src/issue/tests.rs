@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::*;
 use crate::limits::SVID_TTL_DEFAULT;
-use crate::testkit::{NOW, TestCa, dns, requested_key, serial, sole_identity};
+use crate::testkit::{NOW, START, TestCa, dns, requested_key, serial, sole_identity};
 use crate::{Entry, EntrySpec, Parent, RcgenKey, Selector, Step};
 
 #[test]
@@ -144,7 +144,7 @@ fn issuing_requires_active_authority_and_matching_key() {
     let other = P256Signer::generate();
     assert!(matches!(Issuer::new(&test_ca.authority, &other, NOW), Err(IssueError::Internal(CaError::KeyMismatch))));
     let mut drained = test_ca.authority.clone();
-    drained.advance(Step::Drain, NOW, 2).expect("drains");
+    drained.advance(Step::Drain, START, 2).expect("drains");
     assert!(refused(test_ca.issuer(NOW).check(&drained, NOW)), "a cached issuer also stops signing");
     test_ca.authority = drained;
     assert!(refused(new(&test_ca, NOW)));
@@ -167,7 +167,7 @@ fn invariant_8_svid_never_outlives_entry() {
     let entry = test_ca.entry(&[], SVID_TTL_DEFAULT);
     let issue_expiring_at = |expires| {
         let spec = EntrySpec { expires: Some(expires), ..entry.spec().clone() };
-        let entry = Entry::new(spec, test_ca.grant(), NOW, Revision(1)).expect("valid entry");
+        let entry = Entry::new(spec, test_ca.grant(), START, Revision(1)).expect("valid entry");
         issue_svid(&test_ca, &entry, &P256Signer::generate(), NOW)
     };
     let issued = issue_expiring_at(NOW.after(Millis(90_500))).expect("issues");
@@ -213,7 +213,7 @@ fn p12_longest_id_is_not_truncated() {
     let path = format!("/ns/pay/{}", "a".repeat(2_048 - "spiffe://example.org/ns/pay/".len()));
     let id = test_ca.trust_domain.workload(&path).expect("valid SPIFFE ID");
     let spec = EntrySpec::new(&id, Parent::AnyAgent, [Selector::UnixUid(0).into()]);
-    let entry = Entry::new(spec, test_ca.grant(), NOW, Revision(1)).expect("valid entry");
+    let entry = Entry::new(spec, test_ca.grant(), START, Revision(1)).expect("valid entry");
     let issued = issue_svid(&test_ca, &entry, &P256Signer::generate(), NOW).expect("issues");
     let chain = [issued.certificate.der().into()];
     let id = crate::verify_peer(&chain, &test_ca.bundle().into(), NOW).expect("verifies");

@@ -37,7 +37,7 @@ pub struct JwtSigningRequest<'a> {
     pub issuer: Option<&'a str>,
     /// The serial number for the `jti` claim, in the same format as for certificates.
     pub serial: Serial,
-    /// The later of cluster time and the node's clock.
+    /// The signing node's clock.
     pub now: Time,
 }
 

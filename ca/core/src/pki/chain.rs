@@ -16,6 +16,8 @@ use crate::{CaError, Signer};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Chain {
     certificates: Vec<Vec<u8>>,
+    #[serde(default)]
+    not_before: Time,
     not_after: Time,
 }
 
@@ -32,7 +34,9 @@ impl Chain {
         if certificates.iter().map(Vec::len).sum::<usize>() > ISSUER_CHAIN_BYTES_MAX {
             return Err(refuse(&format!("it is larger than {ISSUER_CHAIN_BYTES_MAX} bytes")));
         }
-        Ok(Self { certificates, not_after })
+        let periods = certificates.iter().filter_map(|der| crate::keys::validity(der).ok());
+        let not_before = periods.map(|period| period.start).max().unwrap_or_default();
+        Ok(Self { certificates, not_before, not_after })
     }
 
     /// Returns true if one of the certificates in `files` is for the key `spki`. Nothing is verified.
@@ -82,6 +86,12 @@ impl Chain {
     #[must_use]
     pub fn to_pem(&self) -> String {
         self.certificates.iter().map(|certificate| der::to_pem("CERTIFICATE", certificate)).collect()
+    }
+
+    /// Returns the latest start of the certificates' validity.
+    #[must_use]
+    pub const fn not_before(&self) -> Time {
+        self.not_before
     }
 
     /// Returns the earliest expiry time of the certificates.

@@ -8,21 +8,25 @@
 //!   n        publish → stand by → active     → drain      → retire   NotAfter
 //!   n + 1                         publish    → stand by … → active …
 //! ```
+//!
+//! An authority that is not valid by wall time counts as neither active nor standby ([`Authority::state_at`]), so it
+//! gets a successor at once. Only running time or a full bundle removes it (`docs/spec/time.md`).
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use types::{Millis, NodeId, Reason, Refusal, SpkiHash, Time};
+use types::{Millis, Moment, NodeId, Reason, Refusal, SpkiHash, Time};
 
-use crate::authority::check_bundle_capacity;
 use crate::limits::{
-    AUTHORITY_ACTIVE_PERIOD, AUTHORITY_CERTIFICATE_TIMEOUT, AUTHORITY_DRAIN_PERIOD, EMERGENCY_ACK_TIMEOUT, SVID_TTL_MAX,
+    AUTHORITY_ACTIVE_PERIOD, AUTHORITY_CERTIFICATE_TIMEOUT, AUTHORITY_DRAIN_PERIOD, BUNDLE_ROOTS_MAX,
+    EMERGENCY_ACK_TIMEOUT, UNCERTIFIED_ROTATION_LEAD,
 };
 use crate::{Authority, AuthorityState, Step};
 
 /// A rotation action that is due now.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DueAction {
-    /// The voter has no standby authority, that is, none in the `Generated` or `Published` state. The voter must
+    /// The voter has no valid standby authority, that is, none in the `Generated` or `Published` state. The voter must
     /// generate a key, store it encrypted on its disk and propose the certificate.
     Generate(NodeId),
     /// The authority with this key hash must make this transition.
@@ -38,8 +42,6 @@ pub struct SvidHolder {
     /// The sequence number of the latest bundle for which the agent has reported replacing all SVIDs signed by tainted
     /// authorities.
     pub replaced: u64,
-    /// When the last SVID issued to the agent expires, or [`Time::NEVER`] if unknown.
-    pub svids_expire: Time,
 }
 
 /// The cluster state that rotation depends on, apart from the authority records.
@@ -47,6 +49,8 @@ pub struct SvidHolder {
 pub struct RotationContext<'a> {
     /// The current voters. Each has its own authority.
     pub voters: &'a BTreeSet<NodeId>,
+    /// The voters that cannot sign, because they have stopped or their clock is wrong.
+    pub unavailable: &'a [NodeId],
     /// Every agent that may hold unexpired SVIDs. Omitting an agent can activate a new authority too early, whereas
     /// listing an extra one only delays the activation.
     pub holders: &'a [SvidHolder],
@@ -67,18 +71,24 @@ pub struct RotationContext<'a> {
 /// Returns all actions that are due, in the order in which to propose them. A successor is activated before its
 /// predecessor is drained (stops signing).
 #[must_use]
-pub fn due_actions(now: Time, authorities: &[Authority], context: RotationContext<'_>) -> Vec<DueAction> {
+pub fn due_actions(now: Moment, authorities: &[Authority], context: RotationContext<'_>) -> Vec<DueAction> {
     use AuthorityState as S;
-    let has_space = check_bundle_capacity(authorities).is_ok();
-    let displaced = if has_space { None } else { root_to_displace(now, authorities, context) };
+    let is_standby = |a: &Authority| matches!(a.state, S::Generated | S::Published) && a.is_valid(now.wall);
+    let lacking_standby = context.voters.iter().filter(|node| !node_has_authority(authorities, **node, is_standby));
+    let (early, urgent): (Vec<NodeId>, Vec<NodeId>) =
+        lacking_standby.partition(|node| node_has_authority(authorities, **node, |a| is_in_active_period(a, now)));
+    let space = BUNDLE_ROOTS_MAX.saturating_sub(authorities.iter().filter(|a| a.is_in_bundle()).count());
+    let displaced = if space == 0 && !urgent.is_empty() { root_to_displace(now, authorities, context) } else { None };
     let mut due = Vec::new();
     for authority in authorities {
         let step = match authority.state {
+            S::Active if displaced == Some(authority.key) => Step::Drain,
+            _ if displaced == Some(authority.key) => Step::Retire,
             S::Generated | S::Published if is_obsolete(authority, now, context) => Step::Retire,
-            S::Generated if has_space => Step::Publish,
+            S::Generated if space > 0 => Step::Publish,
             S::Published if check_activation(now, authority, authorities, context).is_ok() => Step::Activate,
             S::Active if must_drain(now, authority, authorities, context) => Step::Drain,
-            S::Draining if now >= trusted_until(authority) || displaced == Some(authority.key) => Step::Retire,
+            S::Draining if has_been_inactive_for(authority, AUTHORITY_DRAIN_PERIOD, now) => Step::Retire,
             S::Tainted if is_replaced(authority, now, context) => Step::Retire,
             _ => continue,
         };
@@ -86,31 +96,33 @@ pub fn due_actions(now: Time, authorities: &[Authority], context: RotationContex
     }
     // Activate first, so that between the two log entries the voter has two active authorities rather than none.
     due.sort_by_key(|due| !matches!(due, DueAction::Step(_, Step::Activate)));
-    let lacks_standby =
-        |node: &&NodeId| !node_has_authority(authorities, **node, |a| is_standby(a) && !is_obsolete(a, now, context));
-    if has_space {
-        due.extend(context.voters.iter().filter(lacks_standby).map(|node| DueAction::Generate(*node)));
+    // A voter whose rotation is not due yet leaves the last places in the bundle to the others.
+    let early = if space > urgent.len() { early } else { Vec::new() };
+    if space > 0 {
+        due.extend(urgent.into_iter().chain(early).map(DueAction::Generate));
     }
     due
 }
 
-/// Returns the draining root that must leave a full bundle early, because no root in the bundle can ever sign again.
+/// Returns the root that must leave a full bundle early, to make space for a voter that needs a new authority now.
 ///
-/// Each lost voter leaves a draining root behind, so several restores in a day fill the bundle. Without space for a new
-/// root, nothing would be issued for up to [`AUTHORITY_DRAIN_PERIOD`]. The choice is the root that spent the least time
-/// signing SVIDs that may still be valid.
-fn root_to_displace(now: Time, authorities: &[Authority], context: RotationContext<'_>) -> Option<SpkiHash> {
-    use AuthorityState as S;
-    if authorities.iter().any(|authority| matches!(authority.state, S::Published | S::Active)) {
-        return None;
-    }
-    let valid_since = now.before(context.svid_ttl_max);
-    let signing_time = |authority: &Authority| {
-        let start = authority.activated.unwrap_or(now).max(valid_since);
-        authority.deactivated.unwrap_or(now).0.saturating_sub(start.0)
+/// Wrong clocks and downtime fill the bundle with roots that are not valid. Restores fill it with draining ones, of
+/// which one that is valid or has valid SVIDs is displaced only if no authority can sign or be activated.
+///
+/// The choice is the root that spent the least time signing SVIDs that are valid now, and then the fewest hours in
+/// service. Of equals, a voter's latest root goes first: the ones from before the clocks went wrong are needed again.
+fn root_to_displace(now: Moment, authorities: &[Authority], context: RotationContext<'_>) -> Option<SpkiHash> {
+    let roots = || authorities.iter().filter(|authority| authority.is_in_bundle());
+    let is_stalled = !roots().any(|root| is_usable(root, now.wall));
+    let valid_svids = |root: &Authority| valid_signing_period(root, now.wall, context);
+    let importance = |root: &&Authority| {
+        let in_service = root.activated.map(|start| root.deactivated.unwrap_or(now).running.since(start.running));
+        let hours = in_service.map_or(0, |period| period.0 / Millis::from_hours(1).0);
+        let earlier = roots().filter(|a| a.node == root.node && a.published_sequence < root.published_sequence);
+        (valid_svids(root), hours, Reverse(earlier.count()))
     };
-    let draining = authorities.iter().filter(|authority| authority.state == S::Draining);
-    draining.min_by_key(|authority| (signing_time(authority), authority.deactivated)).map(|authority| authority.key)
+    let candidates = roots().filter(|root| is_stalled || (!root.is_valid(now.wall) && valid_svids(root).is_none()));
+    candidates.min_by_key(importance).map(|root| root.key)
 }
 
 /// Checks that an authority may start signing (invariant 8). `apply` repeats this check for every proposed activation.
@@ -118,7 +130,7 @@ fn root_to_displace(now: Time, authorities: &[Authority], context: RotationConte
 /// A voter's first authority is activated as soon as its root has propagated. Later ones also wait for their
 /// predecessor's active period to end. A root has propagated in either of these cases:
 ///
-/// - No agent can hold an SVID.
+/// - No agent can hold an SVID that is valid now.
 /// - The root has been in the bundle for the largest TTL in use, and every agent that may hold an unexpired SVID has
 ///   acknowledged it.
 ///
@@ -126,14 +138,14 @@ fn root_to_displace(now: Time, authorities: &[Authority], context: RotationConte
 ///
 /// Under a lasting root, an authority without the issuer's certificate waits until [`chain_end`].
 ///
-/// If no authority is active, because the previous ones were tainted or lost, these acknowledgments alone
-/// suffice. After [`EMERGENCY_ACK_TIMEOUT`] in that state, the authority is activated even without them, because one
-/// unresponsive agent would otherwise let SVIDs expire everywhere (ADR 0014).
+/// If no authority can sign, because the previous ones are tainted, lost, not valid or on unavailable voters, these
+/// acknowledgments alone suffice. After [`EMERGENCY_ACK_TIMEOUT`] in that state, the authority is activated even
+/// without them, because one unresponsive agent would otherwise let SVIDs expire everywhere (ADR 0014).
 ///
 /// # Errors
 /// Returns `PreconditionFailed` with a description of what the authority is waiting for.
 pub fn check_activation(
-    now: Time,
+    now: Moment,
     authority: &Authority,
     authorities: &[Authority],
     context: RotationContext<'_>,
@@ -142,20 +154,22 @@ pub fn check_activation(
     let Some(published) = authority.published.filter(|_| authority.state == AuthorityState::Published) else {
         return not_ready(format!("authority `{}` is {}, not published", authority.key, authority.state));
     };
-    if now >= authority.signing_deadline() {
-        return not_ready(format!(
-            "authority `{}` is too close to expiry to be activated; its voter will generate a new one",
-            authority.key
-        ));
+    if !authority.is_valid(now.wall) {
+        return not_ready(format!("authority `{}` is not valid now; its voter will generate a new one", authority.key));
     }
     if let Some(certified) = context.certified.filter(|certified| !certified.contains(&authority.key))
-        && now < published.after(AUTHORITY_CERTIFICATE_TIMEOUT).max(chain_end(authorities, certified).unwrap_or(now))
+        && (now.running.since(published.running) < AUTHORITY_CERTIFICATE_TIMEOUT
+            || chain_end(now.wall, authorities, certified).is_some_and(|end| now.wall < end))
     {
         return not_ready(format!("authority `{}` is waiting for its certificate from the issuer", authority.key));
     }
-    let any_active = authorities.iter().any(|other| other.state == AuthorityState::Active);
-    let last_deactivated = authorities.iter().filter_map(|other| other.deactivated).max().unwrap_or(Time::EPOCH);
-    if !any_active && now >= published.max(last_deactivated).after(EMERGENCY_ACK_TIMEOUT) {
+    let is_active = |other: &Authority| other.state_at(now.wall) == AuthorityState::Active;
+    // An early activation helps only if this voter can sign where the others cannot.
+    let is_available = |node: NodeId| !context.unavailable.contains(&node);
+    let counts = |other: &&Authority| is_available(other.node) || !is_available(authority.node);
+    let any_active = authorities.iter().filter(counts).any(is_active);
+    let mut changes = authorities.iter().filter_map(|other| other.deactivated).chain([published]);
+    if !any_active && changes.all(|at| now.running.since(at.running) >= EMERGENCY_ACK_TIMEOUT) {
         return Ok(());
     }
     if context.external_sequence.is_some_and(|sequence| sequence < authority.published_sequence) {
@@ -164,9 +178,7 @@ pub fn check_activation(
             authority.key
         ));
     }
-    if node_has_authority(authorities, authority.node, |other| {
-        other.state == AuthorityState::Active && now < active_period_end(other)
-    }) {
+    if node_has_authority(authorities, authority.node, |other| is_in_active_period(other, now)) {
         return not_ready(format!(
             "authority `{}` is on standby until its predecessor's active period ends",
             authority.key
@@ -174,21 +186,22 @@ pub fn check_activation(
     }
     // Wait for federated trust domains even if there are no agents, because the bundle endpoint's own SVID also
     // switches to the new authority. A trust domain that has not fetched the new root by then can no longer
-    // authenticate the endpoint to fetch it.
-    let fetched_at = published.after(fetch_delay(context));
-    let has_predecessor =
-        node_has_authority(authorities, authority.node, |other| other.state == AuthorityState::Active);
-    if has_predecessor && context.federation_refresh_interval > Millis::ZERO && now < fetched_at {
+    // authenticate the endpoint to fetch it. It can fetch only while this cluster runs.
+    let fetched = published.at_least(fetch_delay(context));
+    if node_has_authority(authorities, authority.node, is_active) && !fetched.has_passed(now) {
+        let fetched_at = fetched.time(now);
         return not_ready(format!(
             "authority `{}` waits until {fetched_at} for other trust domains to fetch its root",
             authority.key
         ));
     }
-    if no_svid_can_exist(now, authorities, context, published) {
+    let has_valid_svids = |other: &Authority| valid_signing_period(other, now.wall, context).is_some();
+    if context.holders.is_empty() || !authorities.iter().any(has_valid_svids) {
         return Ok(());
     }
-    let propagated_at = propagation_time(published, context);
-    if now < propagated_at && any_active {
+    let propagated = published.at_most(propagation_delay(context));
+    if any_active && !propagated.has_passed(now) {
+        let propagated_at = propagated.time(now);
         return not_ready(format!(
             "authority `{}` must be in the bundle until {propagated_at} before it signs",
             authority.key
@@ -205,13 +218,14 @@ pub fn check_activation(
 /// Returns when the last of the `certified` authorities is replaced by one without a certificate. That is shortly
 /// before its signing deadline, so that issuance has no gap.
 #[must_use]
-pub fn chain_end<'a>(authorities: impl IntoIterator<Item = &'a Authority>, certified: &[SpkiHash]) -> Option<Time> {
-    let can_sign = |authority: &&Authority| {
-        matches!(authority.state, AuthorityState::Published | AuthorityState::Active)
-            && certified.contains(&authority.key)
-    };
+pub fn chain_end<'a>(
+    now: Time,
+    authorities: impl IntoIterator<Item = &'a Authority>,
+    certified: &[SpkiHash],
+) -> Option<Time> {
+    let can_sign = |authority: &&Authority| is_usable(authority, now) && certified.contains(&authority.key);
     let deadline = authorities.into_iter().filter(can_sign).map(Authority::signing_deadline).max()?;
-    Some(deadline.before(EMERGENCY_ACK_TIMEOUT))
+    Some(deadline.before(UNCERTIFIED_ROTATION_LEAD))
 }
 
 /// Checks that an SVID may be issued to an agent.
@@ -226,14 +240,14 @@ pub fn chain_end<'a>(authorities: impl IntoIterator<Item = &'a Authority>, certi
 /// # Errors
 /// Returns `PreconditionFailed` with the bundle sequence number that the agent must acknowledge.
 pub fn check_holder<'a>(
-    now: Time,
+    now: Moment,
     acknowledged: u64,
     authorities: impl IntoIterator<Item = &'a Authority>,
     svid_ttl_max: Millis,
 ) -> Result<(), Refusal> {
     let is_propagated = |authority: &&Authority| {
         matches!(authority.state, AuthorityState::Published | AuthorityState::Active)
-            && authority.published.is_some_and(|published| now >= published.after(svid_ttl_max))
+            && authority.published.is_some_and(|published| published.at_most(svid_ttl_max).has_passed(now))
     };
     let required = authorities.into_iter().filter(is_propagated).map(|authority| authority.published_sequence).max();
     match required {
@@ -250,93 +264,83 @@ pub fn check_holder<'a>(
 /// Returns true if the authority is waiting for this agent.
 ///
 /// A published authority waits for the agent to acknowledge a bundle with the new root. A tainted authority waits for
-/// the agent to replace the SVIDs that the authority signed. The wait for an unresponsive agent ends when that agent's
-/// last SVID expires.
+/// the agent to replace the SVIDs that the authority signed.
 #[must_use]
-pub fn is_awaited(holder: &SvidHolder, authority: &Authority, now: Time, context: RotationContext<'_>) -> bool {
-    match authority.state {
+pub fn is_awaited(holder: &SvidHolder, authority: &Authority, now: Moment, context: RotationContext<'_>) -> bool {
+    match authority.state_at(now.wall) {
         AuthorityState::Published => {
-            let published = authority.published.unwrap_or(now);
-            holder.acknowledged < authority.published_sequence && now < svids_expire_by(holder, published, context)
+            // Once the root has propagated, an agent that has not acknowledged it gets no more SVIDs (`check_holder`).
+            let propagated = authority.published.unwrap_or(now).after(propagation_delay(context));
+            holder.acknowledged < authority.published_sequence
+                && !propagated.at_most(context.svid_ttl_max).has_passed(now)
         }
-        AuthorityState::Tainted => holder.replaced < authority.tainted_sequence && now < holder.svids_expire,
+        AuthorityState::Tainted => holder.replaced < authority.tainted_sequence,
         _ => false,
     }
 }
 
-/// Returns the scheduled end of an authority's active period.
-fn active_period_end(authority: &Authority) -> Time {
-    let scheduled_end = authority.activated.unwrap_or(Time::EPOCH).after(AUTHORITY_ACTIVE_PERIOD);
-    scheduled_end.min(authority.signing_deadline()).min(authority.rotation_requested.unwrap_or(Time::NEVER))
+/// Returns true if the authority can sign at `now`, or can be activated.
+fn is_usable(authority: &Authority, now: Time) -> bool {
+    matches!(authority.state_at(now), AuthorityState::Published | AuthorityState::Active)
 }
 
-/// Returns true if an active authority must stop signing.
+/// Returns true if the authority signs, and its rotation is not due yet.
+fn is_in_active_period(authority: &Authority, now: Moment) -> bool {
+    authority.state_at(now.wall) == AuthorityState::Active
+        && authority.rotation_requested.is_none()
+        && authority.activated.is_some_and(|at| !at.at_most(AUTHORITY_ACTIVE_PERIOD).has_passed(now))
+}
+
+/// Returns true if an active authority must stop signing for good.
 ///
 /// Normally it stops when its successor is ready. If an unresponsive agent delays the successor, the current authority
-/// stays active so that the voter can still sign, but never past its signing deadline.
-fn must_drain(now: Time, authority: &Authority, authorities: &[Authority], context: RotationContext<'_>) -> bool {
+/// stays active so that the voter can still sign.
+fn must_drain(now: Moment, authority: &Authority, authorities: &[Authority], context: RotationContext<'_>) -> bool {
     let is_successor = |other: &Authority| {
-        let is_ready = check_activation(now, other, authorities, context).is_ok();
-        other.key != authority.key && (other.state == AuthorityState::Active || is_ready)
+        is_in_active_period(other, now) || check_activation(now, other, authorities, context).is_ok()
     };
-    let is_voter = context.voters.contains(&authority.node);
-    !is_voter
-        || now >= authority.signing_deadline()
-        || (now >= active_period_end(authority) && node_has_authority(authorities, authority.node, is_successor))
+    // Only the clocks may be wrong about one that is not valid, so it stays unless an operator wants it replaced.
+    let is_due = authority.rotation_requested.is_some()
+        || (authority.is_valid(now.wall) && !is_in_active_period(authority, now));
+    is_obsolete(authority, now, context) || (is_due && node_has_authority(authorities, authority.node, is_successor))
 }
 
-/// Returns the latest time at which an SVID of a deactivated authority can expire.
-fn trusted_until(authority: &Authority) -> Time {
-    authority.deactivated.unwrap_or(Time::EPOCH).after(AUTHORITY_DRAIN_PERIOD).min(authority.not_after)
+/// Returns true if at least `period` has really passed since the authority stopped signing.
+fn has_been_inactive_for(authority: &Authority, period: Millis, now: Moment) -> bool {
+    authority.deactivated.is_none_or(|at| at.at_least(period).has_passed(now))
 }
 
 /// Returns true if all SVIDs of a tainted authority have been replaced: every agent has reported replacing them, or the
 /// largest TTL in use has passed. Removing the root from the bundle earlier would break authentication for all
 /// workloads that still use those SVIDs.
-fn is_replaced(authority: &Authority, now: Time, context: RotationContext<'_>) -> bool {
-    let svids_expire =
-        authority.deactivated.unwrap_or(Time::EPOCH).after(context.svid_ttl_max).min(trusted_until(authority));
-    now >= svids_expire || !context.holders.iter().any(|holder| is_awaited(holder, authority, now, context))
+fn is_replaced(authority: &Authority, now: Moment, context: RotationContext<'_>) -> bool {
+    has_been_inactive_for(authority, context.svid_ttl_max, now)
+        || !context.holders.iter().any(|holder| is_awaited(holder, authority, now, context))
 }
 
-/// Returns true if an authority that never signed can no longer be activated.
-fn is_obsolete(authority: &Authority, now: Time, context: RotationContext<'_>) -> bool {
-    !context.voters.contains(&authority.node) || now >= authority.signing_deadline()
-}
-
-fn is_standby(authority: &Authority) -> bool {
-    matches!(authority.state, AuthorityState::Generated | AuthorityState::Published)
+/// Returns true if an authority can never sign again: its voter is gone, or it is not valid, and running time has
+/// reached its signing deadline.
+fn is_obsolete(authority: &Authority, now: Moment, context: RotationContext<'_>) -> bool {
+    let has_run_out = |published: Moment| published.until(authority.signing_deadline()).has_passed_for_good(now);
+    !context.voters.contains(&authority.node)
+        || (!authority.is_valid(now.wall) && authority.published.is_none_or(has_run_out))
 }
 
 fn node_has_authority(authorities: &[Authority], node: NodeId, predicate: impl Fn(&Authority) -> bool) -> bool {
     authorities.iter().any(|authority| authority.node == node && predicate(authority))
 }
 
-/// Returns true if either the authority records or the agents' expiry times prove that no unexpired SVID exists.
-fn no_svid_can_exist(now: Time, authorities: &[Authority], context: RotationContext<'_>, published: Time) -> bool {
-    use AuthorityState as S;
-    let has_no_live_svids = |authority: &Authority| match authority.state {
-        S::Generated | S::Published | S::Retired => true,
-        S::Active => now >= authority.not_after,
-        S::Draining | S::Tainted => {
-            authority.activated.is_none()
-                || now >= authority.deactivated.unwrap_or(now).after(SVID_TTL_MAX).min(authority.not_after)
-        }
-    };
-    authorities.iter().all(has_no_live_svids)
-        || context.holders.iter().all(|holder| now >= svids_expire_by(holder, published, context))
+/// Returns for how long the authority has signed SVIDs that may be valid at `now`, or `None` if there can be none.
+fn valid_signing_period(authority: &Authority, now: Time, context: RotationContext<'_>) -> Option<Millis> {
+    let start = authority.activated.filter(|_| authority.is_in_bundle() && authority.not_before() <= now)?.wall;
+    let end = authority.deactivated.map_or(now, |at| at.wall).min(authority.signing_deadline());
+    let valid_since = now.before(context.svid_ttl_max);
+    (valid_since < end).then(|| end.since(start.max(valid_since)))
 }
 
-/// Returns an upper bound on the expiry of the agent's SVIDs. Once the new root has propagated, an agent that has not
-/// acknowledged it gets no more SVIDs ([`check_holder`]). Its SVIDs therefore expire at most one TTL later, even if
-/// their exact expiry is unknown.
-fn svids_expire_by(holder: &SvidHolder, published: Time, context: RotationContext<'_>) -> Time {
-    holder.svids_expire.min(propagation_time(published, context).after(context.svid_ttl_max))
-}
-
-/// Returns the time by which every bundle consumer is expected to have fetched a root.
-fn propagation_time(published: Time, context: RotationContext<'_>) -> Time {
-    published.after(context.svid_ttl_max.max(fetch_delay(context)))
+/// Returns how long every bundle consumer may need to fetch a root.
+fn propagation_delay(context: RotationContext<'_>) -> Millis {
+    context.svid_ttl_max.max(fetch_delay(context))
 }
 
 /// Returns how long federated trust domains get to fetch a new root: three refresh intervals.

@@ -2,28 +2,33 @@
 //! agent's SVIDs checks invariant 8.
 
 use proptest::prelude::*;
+use types::RunningTime;
 
 use super::*;
-use crate::limits::{AUTHORITY_ACTIVE_PERIOD, AUTHORITY_LIFETIME, BUNDLE_ROOTS_MAX, SVID_TTL_DEFAULT};
-use crate::testkit::NOW;
+use crate::limits::{AUTHORITY_LIFETIME, SVID_TTL_DEFAULT, SVID_TTL_MAX};
+use crate::testkit::START as NOW;
 
 const HOUR: Millis = Millis::from_hours(1);
 
-fn hours(n: u64) -> Time {
+fn hours(n: u64) -> Moment {
     NOW.after(Millis::from_hours(n))
 }
 
-fn generated_authority(node: u64, name: u8, generated: Time) -> Authority {
+fn just_before(moment: Moment) -> Moment {
+    Moment::start(moment.wall.before(Millis(1)))
+}
+
+fn generated_authority(node: u64, name: u8, generated: Moment) -> Authority {
     Authority {
         node: NodeId(node),
         key: SpkiHash([name; 32]),
         certificate: Vec::new(),
         state: AuthorityState::Generated,
-        generated,
+        generated: generated.wall,
         published: None,
         activated: None,
         deactivated: None,
-        not_after: generated.after(AUTHORITY_LIFETIME),
+        not_after: generated.wall.after(AUTHORITY_LIFETIME),
         jwt_key: Vec::new(),
         published_sequence: 0,
         rotation_requested: None,
@@ -31,22 +36,22 @@ fn generated_authority(node: u64, name: u8, generated: Time) -> Authority {
     }
 }
 
-fn with_steps(mut authority: Authority, steps: &[(Step, Time)]) -> Authority {
+fn with_steps(mut authority: Authority, steps: &[(Step, Moment)]) -> Authority {
     for (step, at) in steps {
         authority.advance(*step, *at, 10).expect("transition is allowed");
     }
     authority
 }
 
-fn published(node: u64, name: u8, at: Time) -> Authority {
+fn published(node: u64, name: u8, at: Moment) -> Authority {
     with_steps(generated_authority(node, name, at), &[(Step::Publish, at)])
 }
 
-fn active(node: u64, name: u8, at: Time) -> Authority {
+fn active(node: u64, name: u8, at: Moment) -> Authority {
     with_steps(published(node, name, at), &[(Step::Activate, at)])
 }
 
-fn due(now: Time, authorities: &[Authority], voters: &[u64], holders: &[SvidHolder]) -> Vec<DueAction> {
+fn due(now: Moment, authorities: &[Authority], voters: &[u64], holders: &[SvidHolder]) -> Vec<DueAction> {
     let voters = voters.iter().copied().map(NodeId).collect();
     let svid_ttl_max = SVID_TTL_DEFAULT;
     let federation_refresh_interval = Millis::ZERO;
@@ -55,6 +60,7 @@ fn due(now: Time, authorities: &[Authority], voters: &[u64], holders: &[SvidHold
         authorities,
         RotationContext {
             voters: &voters,
+            unavailable: &[],
             holders,
             svid_ttl_max,
             federation_refresh_interval,
@@ -68,8 +74,8 @@ fn step(name: u8, step: Step) -> DueAction {
     DueAction::Step(SpkiHash([name; 32]), step)
 }
 
-const UNRESPONSIVE: SvidHolder = SvidHolder { acknowledged: 0, replaced: 0, svids_expire: Time::NEVER };
-const UP_TO_DATE: SvidHolder = SvidHolder { acknowledged: 10, replaced: 10, svids_expire: Time::NEVER };
+const UNRESPONSIVE: SvidHolder = SvidHolder { acknowledged: 0, replaced: 0 };
+const UP_TO_DATE: SvidHolder = SvidHolder { acknowledged: 10, replaced: 10 };
 
 #[test]
 fn first_authority_activates_immediately() {
@@ -100,12 +106,6 @@ fn p57_activation_waits_for_live_agents() {
         [],
         "one agent has not acknowledged the root"
     );
-    let expired = SvidHolder { svids_expire: hours(1), ..UNRESPONSIVE };
-    assert_eq!(
-        due(hours(1), &records, &[1, 2], &[UP_TO_DATE, expired]),
-        [step(2, Step::Activate)],
-        "the unresponsive agent's SVIDs have expired"
-    );
     assert_eq!(
         due(hours(2), &records, &[1, 2], &[UP_TO_DATE, UNRESPONSIVE]),
         [step(2, Step::Activate)],
@@ -121,6 +121,7 @@ fn p57_activation_waits_three_federation_refreshes() {
     let may_activate = |after, federation_refresh_interval| {
         let context = RotationContext {
             voters: &voters,
+            unavailable: &[],
             holders: &[UP_TO_DATE],
             svid_ttl_max: minutes(1),
             federation_refresh_interval,
@@ -135,10 +136,31 @@ fn p57_activation_waits_three_federation_refreshes() {
 }
 
 #[test]
+fn root_is_activated_early_if_only_an_unavailable_voter_could_sign() {
+    let records = [active(1, 1, NOW), published(2, 2, NOW)];
+    let voters = [NodeId(1), NodeId(2)].into();
+    let may_activate = |unavailable: &[NodeId]| {
+        let context = RotationContext {
+            voters: &voters,
+            unavailable,
+            holders: &[UP_TO_DATE],
+            svid_ttl_max: SVID_TTL_DEFAULT,
+            federation_refresh_interval: Millis::ZERO,
+            external_sequence: None,
+            certified: None,
+        };
+        check_activation(NOW.after(Millis::from_secs(60)), &records[1], &records, context).is_ok()
+    };
+    assert!(!may_activate(&[]));
+    assert!(may_activate(&[NodeId(1)]));
+    assert!(!may_activate(&[NodeId(1), NodeId(2)]), "the activation would not help");
+}
+
+#[test]
 fn unresponsive_agent_is_refused_until_it_acknowledges() {
     let records = [active(1, 1, NOW), published(2, 2, NOW)];
     let check = |now, acknowledged| check_holder(now, acknowledged, &records, SVID_TTL_DEFAULT).is_ok();
-    assert!(check(hours(1).before(Millis(1)), 0), "the grace period has not ended");
+    assert!(check(just_before(hours(1)), 0), "the grace period has not ended");
     assert!(!check(hours(1), 9));
     assert!(check(hours(1), 10));
     let drained = with_steps(records[0].clone(), &[(Step::Drain, hours(1))]);
@@ -151,7 +173,7 @@ fn unresponsive_agent_is_refused_until_it_acknowledges() {
 #[test]
 fn authority_rotates_after_sixty_hours() {
     let records = [active(1, 1, NOW), published(1, 2, NOW)];
-    assert_eq!(due(hours(60).before(Millis(1)), &records, &[1], &[UP_TO_DATE]), []);
+    assert_eq!(due(just_before(hours(60)), &records, &[1], &[UP_TO_DATE]), []);
     assert_eq!(due(hours(60), &records, &[1], &[UP_TO_DATE]), [step(2, Step::Activate), step(1, Step::Drain)]);
     let without_successor = [active(1, 1, NOW)];
     assert_eq!(
@@ -170,7 +192,7 @@ fn authority_rotates_after_sixty_hours() {
 fn p58_root_retires_after_its_svids_expire() {
     let drained = with_steps(active(1, 1, NOW), &[(Step::Drain, hours(60))]);
     let records = [drained, active(1, 2, hours(60)), published(1, 3, hours(60))];
-    assert_eq!(due(hours(88).before(Millis(1)), &records, &[1], &[]), []);
+    assert_eq!(due(just_before(hours(88)), &records, &[1], &[]), []);
     assert_eq!(due(hours(88), &records, &[1], &[]), [step(1, Step::Retire)]);
 }
 
@@ -185,7 +207,7 @@ fn tainted_authority_retires_after_svids_are_replaced() {
     );
     assert_eq!(due(hours(1), &records, &[1], &[]), [step(1, Step::Retire)], "no agent holds its SVIDs");
     // All SVIDs expire within an hour, long before a drained authority would be retired.
-    assert_eq!(due(hours(2).before(Millis(1)), &records, &[1], &[UP_TO_DATE, UNRESPONSIVE]), []);
+    assert_eq!(due(just_before(hours(2)), &records, &[1], &[UP_TO_DATE, UNRESPONSIVE]), []);
     assert_eq!(due(hours(2), &records, &[1], &[UP_TO_DATE, UNRESPONSIVE]), [step(1, Step::Retire)]);
 }
 
@@ -212,7 +234,7 @@ fn acknowledged_root_activates_early_without_active_authority() {
 
 #[test]
 fn requested_rotation_happens_once_successor_is_ready() {
-    let rotating = Authority { rotation_requested: Some(hours(2)), ..active(1, 1, NOW) };
+    let rotating = Authority { rotation_requested: Some(hours(2).wall), ..active(1, 1, NOW) };
     let records = [rotating.clone(), published(1, 2, NOW)];
     assert_eq!(due(hours(2), &records, &[1], &[UP_TO_DATE]), [step(2, Step::Activate), step(1, Step::Drain)]);
     let without_successor = [rotating, published(1, 2, hours(2))];
@@ -229,6 +251,7 @@ fn uncertified_authority_waits_while_a_certified_one_can_sign() {
     let may_activate = |now, records: &[Authority], certified: &[SpkiHash]| {
         let context = RotationContext {
             voters: &voters,
+            unavailable: &[],
             holders: &[],
             svid_ttl_max: SVID_TTL_DEFAULT,
             federation_refresh_interval: Millis::ZERO,
@@ -243,8 +266,8 @@ fn uncertified_authority_waits_while_a_certified_one_can_sign() {
     let new = records[1].key;
     assert!(may_activate(hours(60), &records, &[old, new]));
     assert!(!may_activate(hours(139), &records, &[old]));
-    let end = chain_end(&records, &[old]).expect("one is certified");
-    assert!(may_activate(end, &records, &[old]) && end < records[0].signing_deadline());
+    let end = chain_end(hours(60).wall, &records, &[old]).expect("one is certified");
+    assert!(may_activate(Moment::start(end), &records, &[old]) && end < records[0].signing_deadline());
     // Without any certified authority, the issuer gets a moment to sign.
     assert!(!may_activate(hours(60), &records, &[]) && may_activate(hours(61), &records, &[]));
 }
@@ -258,8 +281,10 @@ fn activation_is_immediate_after_long_downtime() {
         [step(1, Step::Drain), step(2, Step::Retire), DueAction::Generate(NodeId(1))],
         "both have passed their NotAfter"
     );
-    let next = [records[0].clone(), published(1, 3, resumed)];
-    assert!(due(resumed, &next, &[1], &[UNRESPONSIVE]).contains(&step(3, Step::Activate)), "no SVID can be valid");
+    let resumed = Moment { running: NOW.running, ..resumed };
+    assert_eq!(due(resumed, &records, &[1], &[UNRESPONSIVE]), [DueAction::Generate(NodeId(1))], "clocks may be wrong");
+    let next = [records.as_slice(), &[published(1, 3, resumed)]].concat();
+    assert_eq!(due(resumed, &next, &[1], &[UNRESPONSIVE]), [step(3, Step::Activate)], "no SVID can be valid");
 }
 
 #[test]
@@ -302,13 +327,13 @@ struct Agent {
     acknowledged: u64,
     replaced: u64,
     /// The expiry time and signing authority of each SVID.
-    svids: Vec<(Time, SpkiHash)>,
+    svids: Vec<(RunningTime, SpkiHash)>,
     unresponsive: bool,
 }
 
 /// A simulated cluster that runs the rotation logic, with agents that can become unresponsive.
 struct Model {
-    now: Time,
+    now: Moment,
     voters: BTreeSet<NodeId>,
     authorities: Vec<Authority>,
     agents: Vec<Agent>,
@@ -330,8 +355,7 @@ impl Model {
         self.now = self.now.after(length);
         // The state machine does not know which SVIDs agents hold, so it lists every enrolled agent and assumes the
         // worst.
-        let holder =
-            |agent: &Agent| SvidHolder { acknowledged: agent.acknowledged, replaced: agent.replaced, ..UNRESPONSIVE };
+        let holder = |agent: &Agent| SvidHolder { acknowledged: agent.acknowledged, replaced: agent.replaced };
         let holders: Vec<_> = self.agents.iter().map(holder).collect();
         loop {
             let voters = self.voters.clone();
@@ -339,6 +363,7 @@ impl Model {
             let federation_refresh_interval = Millis::ZERO;
             let context = RotationContext {
                 voters: &voters,
+                unavailable: &[],
                 holders: &holders,
                 svid_ttl_max,
                 federation_refresh_interval,
@@ -346,12 +371,9 @@ impl Model {
                 certified: None,
             };
             let due = due_actions(self.now, &self.authorities, context);
-            if due.is_empty() {
-                break;
-            }
-            for due in due {
-                self.perform(due);
-            }
+            // `apply` checks each action against the state that the previous one left.
+            let Some(first) = due.first() else { break };
+            self.perform(*first);
         }
         assert!(self.authorities.iter().filter(|a| a.is_in_bundle()).count() <= BUNDLE_ROOTS_MAX);
         self.authorities.retain(|authority| authority.state != AuthorityState::Retired);
@@ -360,16 +382,18 @@ impl Model {
 
     fn perform(&mut self, due: DueAction) {
         match due {
+            // `apply` publishes an authority in the entry that records it.
             DueAction::Generate(node) => {
-                self.last_name = self.last_name.wrapping_add(1);
+                let is_free = |name: &u8| self.authorities.iter().all(|a| a.key != SpkiHash([*name; 32]));
+                self.last_name = (self.last_name..=u8::MAX).skip(1).chain(0..=u8::MAX).find(is_free).expect("exists");
                 self.authorities.push(generated_authority(node.0, self.last_name, self.now));
+                self.perform(step(self.last_name, Step::Publish));
             }
             DueAction::Step(key, step) => {
                 let index = self.authorities.iter().position(|a| a.key == key).expect("authority exists");
                 match step {
-                    // Two authorities can be due for publication when the bundle has room for only one. `apply` makes
-                    // the same check.
-                    Step::Publish if check_bundle_capacity(&self.authorities).is_err() => return,
+                    // The agents of this model do not follow clocks that jump.
+                    _ if self.now.wall.0 != self.now.running.0 => {}
                     Step::Retire if self.authorities[index].state == AuthorityState::Tainted => {
                         self.assert_svids_replaced(index)
                     }
@@ -386,16 +410,14 @@ impl Model {
     /// Asserts invariant 8: every agent whose workloads could be presented with an SVID from this authority has the
     /// authority's root.
     fn assert_root_propagated(&self, index: usize) {
-        let deactivated = self.authorities.iter().filter_map(|record| record.deactivated).max().unwrap_or(NOW);
-        let since = deactivated.max(self.authorities[index].published.expect("authority is published"));
-        if !self.authorities.iter().any(|a| a.state == AuthorityState::Active)
-            && self.now >= since.after(EMERGENCY_ACK_TIMEOUT)
-        {
+        let changes = self.authorities.iter().filter_map(|a| a.deactivated).chain(self.authorities[index].published);
+        let since = changes.map(|at| at.running).max().expect("authority is published");
+        if self.signers().is_empty() && self.now.running >= since.after(EMERGENCY_ACK_TIMEOUT) {
             return; // the only exception: no authority was able to sign
         }
         let sequence = self.authorities[index].published_sequence;
         for agent in &self.agents {
-            let holds_svid = agent.svids.iter().any(|(expiry, _)| *expiry > self.now);
+            let holds_svid = agent.svids.iter().any(|(expiry, _)| *expiry > self.now.running);
             assert!(
                 !holds_svid || agent.acknowledged >= sequence,
                 "an agent with a valid SVID has not acknowledged the root"
@@ -407,31 +429,46 @@ impl Model {
     /// signing.
     fn assert_svids_expired(&self, index: usize) {
         let authority = &self.authorities[index];
-        if authority.activated.is_some() {
+        if authority.activated.is_some() && authority.not_before() <= self.now.wall {
             let deactivated = authority.deactivated.expect("authority is deactivated");
-            assert!(self.now >= deactivated.after(SVID_TTL_MAX) || self.now >= authority.not_after);
+            let last_signed = deactivated.wall.min(authority.signing_deadline());
+            let is_full = self.authorities.iter().filter(|a| a.is_in_bundle()).count() == BUNDLE_ROOTS_MAX;
+            assert!(self.now.wall >= last_signed.after(if is_full { SVID_TTL_DEFAULT } else { SVID_TTL_MAX }));
         }
     }
 
     /// Asserts that no agent holds an unexpired SVID from a tainted authority when it is retired.
     fn assert_svids_replaced(&self, index: usize) {
         let authority = &self.authorities[index];
-        let holds_svid =
-            |agent: &Agent| agent.svids.iter().any(|(expiry, issuer)| *expiry > self.now && *issuer == authority.key);
+        let holds_svid = |agent: &Agent| {
+            agent.svids.iter().any(|(expiry, issuer)| *expiry > self.now.running && *issuer == authority.key)
+        };
         assert!(
             self.agents.iter().all(|agent| !holds_svid(agent)),
             "a tainted root was retired while its SVIDs were in use"
         );
     }
 
+    fn signers(&self) -> Vec<SpkiHash> {
+        self.authorities.iter().filter(|a| a.state_at(self.now.wall) == AuthorityState::Active).map(|a| a.key).collect()
+    }
+
+    /// Sets the clocks, and runs for three seconds, in which the agents can acknowledge a new root.
+    fn set_clocks(&mut self, wall: Time) {
+        self.now.wall = wall;
+        for _ in 0..3 {
+            self.tick(Millis::from_secs(1));
+        }
+        assert!(!self.signers().is_empty(), "{} voters cannot sign at {wall}", self.voters.len());
+    }
+
     fn renew(&mut self) {
-        let can_sign = |a: &&Authority| a.state == AuthorityState::Active && self.now < a.signing_deadline();
-        let signer = self.authorities.iter().find(can_sign).map(|authority| authority.key);
+        let signer = self.signers().first().copied();
         let tainted = |issuer: &SpkiHash| {
             self.authorities.iter().any(|record| record.key == *issuer && record.state == AuthorityState::Tainted)
         };
         for agent in &mut self.agents {
-            agent.svids.retain(|(expiry, _)| *expiry > self.now);
+            agent.svids.retain(|(expiry, _)| *expiry > self.now.running);
             // An unresponsive agent requests SVIDs but never acknowledges a bundle.
             if !agent.unresponsive {
                 agent.acknowledged = self.sequence;
@@ -439,7 +476,7 @@ impl Model {
             let allowed = check_holder(self.now, agent.acknowledged, &self.authorities, SVID_TTL_DEFAULT).is_ok();
             if let Some(signer) = signer.filter(|_| allowed) {
                 agent.svids.retain(|(_, issuer)| !tainted(issuer));
-                agent.svids.push((self.now.after(SVID_TTL_DEFAULT), signer));
+                agent.svids.push((self.now.running.after(SVID_TTL_DEFAULT), signer));
             }
             if !agent.unresponsive && !agent.svids.iter().any(|(_, issuer)| tainted(issuer)) {
                 agent.replaced = self.sequence;
@@ -455,16 +492,14 @@ impl Model {
         let mut active = self.authorities.iter_mut().filter(|a| a.state == AuthorityState::Active);
         match active.nth(index) {
             Some(authority) if tainted => authority.advance(Step::Taint, now, sequence).expect("authority is active"),
-            Some(authority) => authority.rotation_requested = Some(now),
+            Some(authority) => authority.rotation_requested = Some(now.wall),
             None => {}
         }
     }
 
     fn all_voters_can_sign(&self) -> bool {
         let active = |node: &NodeId| {
-            node_has_authority(&self.authorities, *node, |a| {
-                a.state == AuthorityState::Active && self.now < a.signing_deadline()
-            })
+            node_has_authority(&self.authorities, *node, |a| a.state_at(self.now.wall) == AuthorityState::Active)
         };
         self.voters.iter().all(active)
     }
@@ -478,11 +513,47 @@ fn five_voters_run_for_two_months() {
         model.tick(Millis(HOUR.0 / 4));
         assert!(tick < 12 || model.all_voters_can_sign(), "tick {tick}: a voter has no active authority");
         for authority in &model.authorities {
-            let standby_time = authority.activated.unwrap_or(model.now).since(authority.generated);
+            let standby_time = authority.activated.unwrap_or(model.now).wall.since(authority.generated);
             assert!(
                 standby_time <= Millis(AUTHORITY_ACTIVE_PERIOD.0 + 2 * SVID_TTL_DEFAULT.0 + HOUR.0),
                 "on standby for {standby_time}"
             );
+        }
+    }
+}
+
+#[test]
+fn good_roots_outlast_wrong_clocks_and_sign_again() {
+    for (voters, days) in [(1, 365), (3, 365), (5, 365), (7, 365), (3, -365), (7, -365)] {
+        let mut model = Model::new(voters, 2);
+        for _ in 0..3 {
+            model.tick(HOUR);
+        }
+        model.agents[0].unresponsive = true;
+        let right = model.now;
+        let signers = model.signers();
+        for restart in 1..=25 {
+            model.set_clocks(Time(right.wall.0.saturating_add_signed(restart * days * 86_400_000)));
+        }
+        model.now.wall = right.wall.after(model.now.running.since(right.running));
+        assert_eq!(model.signers(), signers, "{voters} voters, {days} days");
+        assert!(model.all_voters_can_sign());
+        // The wrong roots leave by running time, and do not stop rotation meanwhile.
+        model.agents[0].unresponsive = false;
+        for hour in 0..8 * 24 {
+            model.tick(HOUR);
+            assert!(!model.signers().is_empty(), "{voters} voters, {days} days, hour {hour}");
+        }
+        assert!(model.authorities.iter().all(|a| a.not_after.0.abs_diff(model.now.wall.0) <= AUTHORITY_LIFETIME.0));
+    }
+}
+
+#[test]
+fn issuance_continues_while_running_time_hardly_moves() {
+    for voters in [1, 3, 5, 7] {
+        let mut model = Model::new(voters, 2);
+        for day in 0..60 {
+            model.set_clocks(NOW.wall.after(Millis::from_days(day)));
         }
     }
 }
@@ -517,6 +588,7 @@ fn activation_waits_for_the_external_issuer_unless_no_authority_can_sign() {
     let may_activate = |records: &[Authority], sequence: u64, after: Millis| {
         let context = RotationContext {
             voters: &[NodeId(1)].into(),
+            unavailable: &[],
             holders: &[],
             svid_ttl_max: minutes(1),
             federation_refresh_interval: Millis::ZERO,
@@ -528,5 +600,5 @@ fn activation_waits_for_the_external_issuer_unless_no_authority_can_sign() {
     let records = [published(2, 2, NOW), active(1, 1, NOW)];
     let needed = records[0].published_sequence;
     assert!(may_activate(&records, needed, minutes(60)) && !may_activate(&records, needed - 1, minutes(60)));
-    assert!(!may_activate(&records[..1], 0, minutes(1)) && may_activate(&records[..1], 0, EMERGENCY_ACK_TIMEOUT));
+    assert!(!may_activate(&records[..1], 0, Millis(1)) && may_activate(&records[..1], 0, EMERGENCY_ACK_TIMEOUT));
 }

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use ca::{Authority, AuthorityState, Serial};
 use crypto::sign::P256Signer;
-use kernel::common::clock::ClockReading;
 use kernel::common::errors::internal;
 use kernel::controllers::leader_tick::TICK_INTERVAL;
 use kernel::node::Node;
@@ -58,28 +57,28 @@ async fn publish_authority_if_due(node: &Node, unsealed: &UnsealedNode, state: &
     let id = unsealed.node;
     if !state.is_initialized()
         || !unsealed.raft.status().members.is_voter(id)
-        || !state.nodes_needing_authority(state.time()).contains(&id)
+        || !state.nodes_needing_authority(state.now()).contains(&id)
     {
         return;
     }
-    // Without a quorum the proposal would fail, and each attempt uses up space in the CA key store.
-    if unsealed.lease.check(ClockReading::now()).is_err() {
+    // Without a quorum the proposal would fail, as it would with a wrong clock.
+    if unsealed.check_serving().is_err() {
         return;
     }
     let is_first = state.authorities().next().is_none();
     match publish_authority(node, unsealed, state).await {
         // A new cluster is not ready without an active authority, so do not wait for the leader's next tick.
         Ok(()) if is_first && unsealed.is_leader() => advance_authorities(unsealed, &unsealed.state()).await,
-        // `PreconditionFailed` means that our state was stale and the next authority is already published.
         Ok(()) => {}
-        Err(refusal) if refusal.reason == Reason::PreconditionFailed => {}
+        // Our state was stale: the next authority is already published, or another voter has filled the bundle.
+        Err(refusal) if matches!(refusal.reason, Reason::PreconditionFailed | Reason::LimitExceeded) => {}
         Err(refusal) => tracing::warn!(%refusal, "failed to publish the next authority"),
     }
 }
 
 /// Proposes the authority lifecycle steps that are due.
 pub(super) async fn advance_authorities(unsealed: &UnsealedNode, state: &State) {
-    for (authority, step) in state.authority_steps_due(state.time()) {
+    for (authority, step) in state.authority_steps_due(state.now()) {
         let step = match step {
             ca::Step::Activate => AuthorityStep::Activate,
             ca::Step::Drain => AuthorityStep::Drain,
@@ -102,10 +101,10 @@ async fn publish_authority(node: &Node, unsealed: &UnsealedNode, state: &State) 
     let jwt_key = jwt_signer.public_point();
     let serial = Serial::from_random(crypto::entropy::array());
     // Truncate to whole seconds, as X.509 does, because `apply` compares the proposed times with the certificate.
-    let generated_at = Time(unsealed.now().as_unix_seconds().saturating_mul(1_000));
+    let generated_at = Time(unsealed.checked_time()?.as_unix_seconds().saturating_mul(1_000));
     let certificate =
         ca::generate_authority(unsealed.node, trust_domain, &signer, serial, generated_at).map_err(internal)?;
-    // Keep only the keys of authorities that can still sign.
+    // Keep only the keys of authorities that can still sign, which includes those that are not valid now.
     let may_sign =
         |authority: &&Authority| matches!(authority.state, AuthorityState::Published | AuthorityState::Active);
     let uses_key =

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use ca::pki::IssuerUrls;
 use ca::{Authority, Serial};
-use kernel::common::clock::ClockReading;
 use kernel::common::errors::internal;
 use kernel::controllers::leader_tick::TICK_INTERVAL;
 use kernel::keystore::certificate_issuers;
@@ -54,13 +53,14 @@ async fn certify_due_authorities(unsealed: &Arc<UnsealedNode>) -> Result<(), Ref
 }
 
 fn sign(unsealed: &UnsealedNode, state: &State, authority: &Authority) -> Result<AuthorityCertificate, Refusal> {
-    unsealed.lease.check(ClockReading::now())?;
+    unsealed.check_serving()?;
     let no_issuer = || internal("the lasting root has no active issuer");
     let name = state.svid_issuer().ok_or_else(no_issuer)?;
     let issuer = state.certificate_issuer(name).ok_or_else(no_issuer)?;
-    let ((number, version), chain) = issuer.active().zip(issuer.active_chain()).ok_or_else(no_issuer)?;
+    let ((number, version), chain) =
+        state.signing_version(name).zip(state.signing_chain(name)).ok_or_else(no_issuer)?;
     let trust_domain = &state.require_cluster()?.trust_domain;
-    chain.check_certifies_authorities(trust_domain, unsealed.signing_time()?)?;
+    chain.check_certifies_authorities(trust_domain, unsealed.checked_time()?)?;
     let own_key = unsealed.ca_keys.signer(&authority.key).ok_or_else(|| missing_key(&authority.key))?;
     let crl = ca::pki::empty_authority_crl(authority, &own_key).map_err(issue_error_to_refusal)?;
     let urls = issuer.settings.url.as_deref().map(|base| IssuerUrls::new(base, name.as_str(), number));

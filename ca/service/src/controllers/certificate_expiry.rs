@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kernel::common::clock;
 use kernel::node::Node;
-use kernel::node::unsealed::{UnsealedNode, effective_time};
+use kernel::node::unsealed::UnsealedNode;
 use state::State;
 use types::Time;
 
@@ -23,7 +24,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     loop {
         let state = unsealed.state();
         let start = Instant::now();
-        let now = effective_time(&state);
+        let now = clock::now(&state).wall;
         let sample = tokio::task::spawn_blocking(move || take_sample(&state, now)).await.ok();
         node.local::<PkiMetrics>().set_sample(sample);
         tokio::select! {

@@ -20,10 +20,10 @@ pub(super) async fn run(unsealed: Arc<UnsealedNode>) {
 /// Returns the commands that remove registration entries that expired a while ago, agents that have been inactive for
 /// months, and old certificates. They also revoke the certificates of destroyed namespaces.
 fn expired(state: &State) -> Vec<Command> {
-    let entries = state.entries_due(state.time()).take(PRUNED_PER_TICK).map(|(namespace, name)| {
+    let entries = state.entries_due(state.now()).take(PRUNED_PER_TICK).map(|(namespace, name)| {
         Command::Entry(EntryCommand::Prune { namespace: namespace.clone(), name: name.clone() })
     });
-    let agents = state.agents_due(state.time()).take(PRUNED_PER_TICK);
+    let agents = state.agents_due(state.now()).take(PRUNED_PER_TICK);
     let agents = agents.map(|(name, _)| Command::Agent(AgentCommand::Prune { name: name.clone() }));
     entries.chain(agents).chain(state.certificate_cleanup_due().map(Command::Certificate)).collect()
 }

@@ -25,7 +25,8 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// during startup.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Renews each certificate at half of its lifetime, and when its names, its issuer or its chain change.
+/// Renews each certificate at half of its lifetime, when it is not valid now, and when its names,
+/// its issuer or its chain change.
 pub(crate) struct CertificateRenewer {
     node: Arc<Node>,
     unsealed: Arc<UnsealedNode>,
@@ -76,6 +77,10 @@ impl CertificateRenewer {
         if state.node(self.unsealed.node).is_none_or(|row| row.info.api_address != self.node.api_address) {
             return Ok(());
         }
+        // A wrong clock must not replace certificates that clients accept.
+        if self.node.certificates.current().under_api_root.is_some() {
+            self.unsealed.checked_time()?;
+        }
         let names = SubjectAltNames::for_node(&state, self.unsealed.node);
         let under_api_root = self.renew_under_api_root(&state, &names);
         under_api_root.and(self.renew_svids(&state, &names).await)
@@ -106,7 +111,7 @@ impl CertificateRenewer {
 
     async fn renew_svids(&mut self, state: &State, names: &SubjectAltNames) -> Result<(), Refusal> {
         let now = self.unsealed.now();
-        let is_active = |issuer| state.authority(&issuer).is_some_and(|ca| ca.state == AuthorityState::Active);
+        let is_active = |issuer| state.authority(&issuer).is_some_and(|ca| ca.state_at(now) == AuthorityState::Active);
         let is_current = |existing: &Arc<Certificate>| {
             let presented = existing.certified.cert.iter().skip(1);
             let signers = state.authority_chain(&existing.issuer);
@@ -148,7 +153,7 @@ impl CertificateRenewer {
         names: &SubjectAltNames,
     ) -> Result<Arc<Certificate>, Refusal> {
         let certified = self.node.identity.with_chain(chain).map_err(internal)?;
-        // Use the certificate's own dates, because the signer may not have applied a time reset yet.
+        // Use the certificate's own dates, because the signer's clock may differ from ours.
         let valid = validity(&certified)?;
         let issued = valid.start.after(SVID_BACKDATE);
         let not_after = valid.end;

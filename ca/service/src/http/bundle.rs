@@ -11,7 +11,6 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use ca::Bundle;
-use kernel::common::clock::ClockReading;
 use kernel::node::Node;
 use serde_json::json;
 use types::Action;
@@ -63,10 +62,7 @@ async fn bundle_response(node: &Node, render: fn(&Bundle) -> Option<String>) -> 
     node.await_lease().await;
     // `Node::check_ready` would be too strict. This endpoint writes no audit record, so it can continue when the audit
     // log is not writable.
-    let unsealed = node
-        .accept_request(Action::GetBundle)
-        .ok()
-        .filter(|unsealed| unsealed.lease.check(ClockReading::now()).is_ok());
+    let unsealed = node.accept_request(Action::GetBundle).ok().filter(|unsealed| unsealed.check_serving().is_ok());
     let bundle = unsealed.and_then(|unsealed| unsealed.state().published_bundle());
     match bundle.as_ref().and_then(render) {
         Some(document) => json_response(document),

@@ -123,7 +123,7 @@ async fn read(node: &Node, name: &CertificateIssuerName, file: File) -> Result<(
     let state = crls::serving_node(node).await?.state();
     let row = state.certificate_issuer(name).and_then(|issuer| match version {
         Some(version) => issuer.versions.get(&version),
-        None => issuer.active().map(|(_, row)| row),
+        None => state.signing_version(name).map(|(_, row)| row),
     });
     let chain = row.and_then(|row| row.chain.as_ref());
     let chain = chain.ok_or_else(|| Refusal::not_found(ResourceKind::CertificateIssuer, name))?;

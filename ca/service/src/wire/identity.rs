@@ -6,7 +6,7 @@ use kernel::wire::time::{duration, parse_duration, time, timestamp};
 use proto::ca::v1 as wire;
 use state::{EntryBody, State, rows};
 use types::{
-    AgentName, EntryName, Labels, MeshMode, NamespaceName, Posture, Principal, Refusal, SpiffeId, Time, TrustDomain,
+    AgentName, EntryName, Labels, MeshMode, Moment, NamespaceName, Posture, Principal, Refusal, SpiffeId, TrustDomain,
 };
 
 use crate::limits;
@@ -27,7 +27,7 @@ pub(crate) fn entry(state: &State, ns: &NamespaceName, name: &EntryName, entry: 
         jwt_svid_ttl: spec.jwt_svid_ttl.map(duration),
         dns_names: spec.dns_names.iter().map(|name| name.as_str().to_owned()).collect(),
         hint: spec.hint.clone(),
-        create_time: timestamp(entry.created()),
+        create_time: timestamp(entry.created().wall),
         etag: etag(state, entry.revision()),
         path: spec.path().to_owned(),
         expire_time: spec.expires.and_then(timestamp),
@@ -59,7 +59,7 @@ fn parse_mesh_mode(mode: i32) -> Result<Option<MeshMode>, Refusal> {
 
 fn entry_state(state: &State, ns: &NamespaceName, entry: &ca::Entry) -> wire::EntryState {
     match state.is_delivered(ns, entry) {
-        _ if entry.has_expired(state.time()) => wire::EntryState::Expired,
+        _ if entry.has_expired(state.now()) => wire::EntryState::Expired,
         true => restriction(state, ns, &entry.spec().spiffe_id).unwrap_or(wire::EntryState::Active),
         false => wire::EntryState::Orphaned,
     }
@@ -112,6 +112,7 @@ pub(crate) fn parse_trust_domain(text: &str) -> Result<TrustDomain, Refusal> {
 /// Converts a quarantine or revocation to wire form.
 #[must_use]
 pub(crate) fn revocation(
+    state: &State,
     namespace: &NamespaceName,
     subject: &ca::RevocationTarget,
     row: &rows::SvidRevocation,
@@ -122,7 +123,7 @@ pub(crate) fn revocation(
         serial,
         quarantined: row.max_sequence.is_none(),
         create_time: timestamp(row.since),
-        expire_time: row.expires.and_then(timestamp),
+        expire_time: row.expires.and_then(|expires| timestamp(expires.time(state.now()))),
         principal: row.actor.to_string(),
         reason: row.reason.clone(),
         sequence: row.max_sequence.unwrap_or_default(),
@@ -185,13 +186,13 @@ pub(crate) fn agent(state: &State, name: &AgentName, row: &rows::Agent) -> wire:
     wire::Agent {
         name: format!("agents/{name}"),
         spki_sha256: row.spki.to_hex(),
-        enroll_time: timestamp(row.enrolled),
-        expire_time: timestamp(row.expires),
+        enroll_time: timestamp(row.enrolled.time(state.now())),
+        expire_time: timestamp(row.expires.time(state.now())),
         revoked: row.revoked.is_some(),
         banned: row.banned,
-        expired: row.expires <= state.time(),
+        expired: row.expires.has_passed(state.now()),
         acknowledged_sequence: row.acknowledged,
-        acknowledge_time: timestamp(row.last_seen),
+        acknowledge_time: timestamp(row.last_seen.time(state.now())),
         attestor: row
             .admission
             .as_ref()
@@ -210,23 +211,28 @@ fn posture(Posture { os, os_version, kernel_version, disk_encrypted, secure_boot
 
 /// Converts a voter's authority to wire form, including what blocks its activation.
 #[must_use]
-pub(crate) fn authority(state: &State, authority: &Authority, now: Time) -> wire::Authority {
-    let activation =
-        if authority.state == AuthorityState::Published { state.check_activation(authority, now) } else { Ok(()) };
+pub(crate) fn authority(state: &State, authority: &Authority, now: Moment) -> wire::Authority {
+    let blocked_reason = match authority.state {
+        stored if stored != authority.state_at(now.wall) => {
+            format!("can sign only from {} to {}", authority.not_before(), authority.signing_deadline())
+        }
+        AuthorityState::Published => {
+            let refusal = state.check_activation(authority, now).err();
+            refusal.map(|refusal| strip_authority_prefix(&refusal.message, authority)).unwrap_or_default()
+        }
+        _ => String::new(),
+    };
     let awaited = state.awaited_agents(authority, now);
-    let since = authority.deactivated.or(authority.activated).or(authority.published).unwrap_or(authority.generated);
+    let since = authority.deactivated.or(authority.activated).or(authority.published);
     wire::Authority {
         node: format!("nodes/{}", authority.node.0),
         id: authority.key.to_hex(),
-        state: authority_state(authority.state).into(),
+        state: authority_state(authority.state_at(now.wall)).into(),
         generate_time: timestamp(authority.generated),
-        state_change_time: timestamp(since),
+        state_change_time: timestamp(since.map_or(authority.generated, |at| at.time(now))),
         expire_time: timestamp(authority.not_after),
         name: format!("authorities/{}", authority.key),
-        blocked_reason: activation
-            .err()
-            .map(|refusal| strip_authority_prefix(&refusal.message, authority))
-            .unwrap_or_default(),
+        blocked_reason,
         pending_agent_count: awaited.len() as u64,
         pending_agents: awaited.into_iter().take(MAX_AWAITED_AGENTS).map(|agent| format!("agents/{agent}")).collect(),
         issuer: state

@@ -2,9 +2,9 @@
 
 use ca::pki::{Chain, IpRange, IssuerKeyType, IssuerUrls, KeyUsage, LeafKeyType, Profile, SubordinateCa, Usage};
 use ca::{DnsName, Serial, Template};
+use kernel::common::clock;
 use kernel::common::etag::etag;
 use kernel::common::resource_name;
-use kernel::node::unsealed::effective_time;
 use kernel::wire::time::{duration, parse_duration, timestamp};
 use proto::ca::v1 as wire;
 use state::State;
@@ -25,7 +25,7 @@ pub(crate) fn issuer_summary(
     let renewal = state.certificate_issuer_renewal_time(name);
     let is_root = row.active_chain().is_some_and(|chain| chain.certificates().len() == 1);
     let (status, warning) =
-        issuer_status(name, expiry.zip(renewal), row.pending().is_some(), is_root, effective_time(state));
+        issuer_status(name, expiry.zip(renewal), row.pending().is_some(), is_root, clock::now(state).wall);
     let versions: Vec<_> =
         row.versions.iter().map(|(number, version)| issuer_version(name, row, *number, version)).collect();
     wire::CertificateIssuer {
@@ -236,7 +236,7 @@ pub(crate) fn certificate_summary(state: &State, serial: Serial, row: &Certifica
         issuer: format!("certificateIssuers/{}", row.issuer),
         issuer_version: row.issuer_version,
         requester: row.requester.as_ref().map(ToString::to_string).unwrap_or_default(),
-        create_time: timestamp(row.created),
+        create_time: timestamp(row.created.wall),
         expire_time: timestamp(row.not_after),
         revoke_time: row.revocation.and_then(|revocation| timestamp(revocation.at)),
         revocation_reason: row.revocation.map_or(0, |revocation| i32::from(revocation.reason.code())),
@@ -280,7 +280,7 @@ fn issuer_version(
         chain: Vec::new(),
         subject: chain.map(Chain::subject).unwrap_or_default(),
         root_subject: root.map(|root| root.subject).unwrap_or_default(),
-        create_time: timestamp(version.created),
+        create_time: timestamp(version.created.wall),
         expire_time: chain.map(Chain::not_after).and_then(timestamp),
         crl_url: base_url.map(|base| IssuerUrls::new(base, name.as_str(), number).crl).unwrap_or_default(),
     }

@@ -289,7 +289,7 @@ actions! {
     DeleteExternalAuthorities = "BundleService"."DeleteExternalAuthorities", Mutate, Approval;
     CreateAwsCredentials = "TokenService"."CreateAwsCredentials", Use, Exempt;
     GetBudgetSuggestion = "SecurityService"."GetBudgetSuggestion", Read, Exempt;
-    RecoverTime = "SealService"."RecoverTime", Mutate, Exempt;
+    RecoverTime = "SealService"."RecoverTime", Mutate, Approval;
     ValidatePlan = "ApprovalService"."ValidatePlan", Read, Exempt;
     ExecutePlan = "ApprovalService"."ExecutePlan", Mutate, Exempt;
     ListAccess = "EvaluationService"."ListAccess", Read, Exempt;

@@ -14,9 +14,10 @@ use ca::pki::OcspError;
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use http::request::Parts;
+use kernel::common::clock;
 use kernel::http::HttpApi;
 use kernel::node::Node;
-use kernel::node::unsealed::{StateView, expiry_time};
+use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Credentials;
 use kernel::pipeline::bearer::Bearer;
 use kernel::pipeline::budget::BatchCharge;
@@ -27,7 +28,7 @@ use kernel::pipeline::route::Route;
 use kernel::pipeline::target::Target;
 use prost::Message;
 use proto::rpc::Rpc;
-use types::{Action, CertificateIssuerName, Reason, Refusal, Time};
+use types::{Action, CertificateIssuerName, Moment, Reason, Refusal, Time};
 
 pub use self::hypothetical::GatewayFactory;
 use self::hypothetical::HypotheticalCaller;
@@ -210,8 +211,8 @@ impl Client {
     }
 
     /// Returns the time against which credentials expire.
-    pub fn now(&self) -> Result<Time, Refusal> {
-        Ok(expiry_time(&*self.state()?))
+    pub fn now(&self) -> Result<Moment, Refusal> {
+        Ok(clock::now(&*self.state()?))
     }
 
     /// Returns the node's time, which it also has while it is sealed.

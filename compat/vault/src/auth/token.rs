@@ -41,11 +41,13 @@ impl Token {
         principal: String,
         expire_time: Option<&Timestamp>,
     ) -> Result<Self, Error> {
-        let now = call.client.now()?;
+        let now = call.client.now()?.wall;
         let details = call.client.token_details(text);
         let expires = expire_time.map_or(Ok(now), |expires| time::time("expire_time", expires))?;
         let created = details.map_or(now, |details| details.created);
-        let creation_ttl = details.and_then(|details| details.renewal_ttl).unwrap_or(expires.since(created));
+        // Rounded to the nearest second, because the two times were read from different clocks.
+        let lifetime = Millis::from_secs(expires.since(created).0.saturating_add(500) / 1_000);
+        let creation_ttl = details.and_then(|details| details.renewal_ttl).unwrap_or(lifetime);
         Ok(Self {
             text: text.to_owned(),
             accessor: Bearer::new(text).token_id().map(|id| id.to_hex()).unwrap_or_default(),

@@ -1,6 +1,6 @@
 //! The transitions that schedule, cancel and execute the destruction of a key or version (`docs/spec/destroy.md` §1).
 
-use types::{Millis, Reason, Refusal, Time};
+use types::{Millis, Moment, Reason, Refusal};
 
 use super::{ChangeStamp, Key};
 use crate::destruction::{ScheduledDestruction, deletion_protected};
@@ -10,7 +10,7 @@ impl Key {
     /// Returns the schedule for a destruction requested at `now`. It uses the key's waiting period, or the namespace
     /// minimum if that has since been raised above it.
     #[must_use]
-    pub fn destruction_schedule(&self, min_period: Millis, urgent: bool, now: Time) -> ScheduledDestruction {
+    pub fn destruction_schedule(&self, min_period: Millis, urgent: bool, now: Moment) -> ScheduledDestruction {
         ScheduledDestruction::new(self.waiting_period.max(min_period), urgent, now)
     }
 

@@ -6,7 +6,7 @@ mod kmip;
 mod vault;
 
 use serde::{Deserialize, Serialize};
-use types::{Budget, KeyId, Labels, Millis, Reason, Refusal, Revision, Time};
+use types::{Budget, EarlierDeadline, KeyId, Labels, Millis, Moment, Reason, Refusal, Revision, Time};
 
 use crate::kmip::KmipObject;
 use crate::limits::{KEY_DESCRIPTION_CHARS_MAX, KEY_VERSION_STEP, KEY_VERSIONS_MAX};
@@ -25,7 +25,7 @@ pub struct Key {
     pub id: KeyId,
     /// The algorithm, which is fixed at creation.
     pub algorithm: Algorithm,
-    /// Creation time, in cluster time.
+    /// When the key was created.
     pub created: Time,
     /// The rotation schedule, if any.
     pub rotation: Option<Rotation>,
@@ -41,7 +41,7 @@ pub struct Key {
     /// The lowest usable version. Ciphertexts and signatures from lower versions are rejected.
     pub min_version: u32,
     /// When the key and all its versions were destroyed. The name stays reserved while any record of the key remains.
-    pub destroyed: Option<Time>,
+    pub destroyed: Option<Moment>,
     /// The pending destruction of the whole key, if any.
     pub scheduled_destruction: Option<ScheduledDestruction>,
     /// Delay between a request to destroy the key or a version and the destruction itself.
@@ -89,11 +89,11 @@ pub struct Key {
     pub kmip: Option<Box<KmipObject>>,
 }
 
-/// The cluster time and Raft log index at which a change is applied.
+/// The moment and Raft log index at which a change is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangeStamp {
-    /// The current cluster time.
-    pub now: Time,
+    /// The current moment.
+    pub now: Moment,
     /// Log index of the entry being applied.
     pub revision: Revision,
 }
@@ -158,7 +158,7 @@ impl Key {
         let key = Self {
             id,
             algorithm,
-            created: now,
+            created: now.wall,
             rotation,
             primary: 1,
             enabled: true,
@@ -284,7 +284,7 @@ impl Key {
         Ok(())
     }
 
-    fn set_primary(&mut self, version: u32, now: Time) {
+    fn set_primary(&mut self, version: u32, now: Moment) {
         self.primary = version;
         let primary = PrimaryVersion { key: self.id, version, since: now };
         self.rotation = self.rotation.map(|rotation| rotation.after_rotation(primary));
@@ -389,8 +389,8 @@ impl Key {
     /// for destruction.
     pub fn set_enabled(&mut self, enabled: bool, revision: Revision) -> Result<bool, Refusal> {
         self.check_not_destroyed()?;
-        if let Some(scheduled) = self.scheduled_destruction.filter(|_| enabled) {
-            return Err(Refusal::new(Reason::PreconditionFailed, scheduled.refusal("the key").message));
+        if enabled && self.scheduled_destruction.is_some() {
+            return Err(destruction::is_scheduled(Reason::PreconditionFailed, "the key"));
         }
         if self.enabled == enabled {
             return Ok(false);
@@ -427,7 +427,7 @@ impl Key {
     pub fn check_usable(&self) -> Result<(), Refusal> {
         self.check_not_destroyed()?;
         match self.scheduled_destruction {
-            Some(scheduled) => Err(scheduled.refusal("the key")),
+            Some(_) => Err(destruction::is_scheduled(Reason::KeyDisabled, "the key")),
             None if self.enabled => Ok(()),
             None => Err(Refusal::new(Reason::KeyDisabled, "the key is disabled: enable it to use it")),
         }
@@ -476,7 +476,7 @@ impl Key {
         used: &mut VersionUsage,
         min_amount: Usage,
         nodes: u64,
-        now: Time,
+        now: Moment,
     ) -> Result<Usage, Refusal> {
         self.check_version_usable(number, version)?;
         if !self.usage.is_counted() {
@@ -540,7 +540,7 @@ impl Key {
     /// Returns when the next scheduled rotation is due. Returns `None` if the key has no schedule, is disabled or
     /// paused, or has reached the maximum number of versions.
     #[must_use]
-    pub fn next_rotation_time(&self) -> Option<Time> {
+    pub fn next_rotation_time(&self) -> Option<EarlierDeadline> {
         self.rotation
             .filter(|_| self.enabled && !self.is_rotation_paused() && self.next_version().is_ok())
             .map(|rotation| rotation.next_due)
@@ -548,8 +548,9 @@ impl Key {
 
     /// Returns whether a scheduled rotation is due.
     #[must_use]
-    pub fn is_rotation_due(&self, now: Time) -> bool {
-        self.enabled && !self.is_rotation_paused() && self.rotation.is_some_and(|rotation| rotation.is_due(now))
+    pub fn is_rotation_due(&self, now: Moment) -> bool {
+        let has_passed = self.rotation.is_some_and(|rotation| rotation.next_due.has_passed(now));
+        self.enabled && !self.is_rotation_paused() && has_passed
     }
 }
 

@@ -9,8 +9,12 @@ const DAY: Millis = Millis::from_hours(24);
 const MIN_PERIODS: MinPeriods = MinPeriods { rotation: MIN_ROTATION_PERIOD, waiting_period: DAY };
 const PERIOD: Millis = Millis::from_secs(60);
 
+fn at(now: u64) -> Moment {
+    Moment::start(Time(now))
+}
+
 fn stamp(now: u64, revision: u64) -> ChangeStamp {
-    ChangeStamp { now: Time(now), revision: Revision(revision) }
+    ChangeStamp { now: at(now), revision: Revision(revision) }
 }
 
 fn material(byte: u8) -> WrappedMaterial {
@@ -43,9 +47,9 @@ fn new_key_has_primary_version_one() {
     assert_eq!((key.primary, key.last_version, key.enabled, key.revision), (1, 1, true, Revision(5)));
     assert_eq!(
         (version.cause, version.state, version.created),
-        (RotationCause::Created, VersionState::Enabled, Time(1_000))
+        (RotationCause::Created, VersionState::Enabled, at(1_000))
     );
-    assert_eq!((key.next_rotation_time(), key.is_rotation_due(Time::NEVER)), (None, false));
+    assert_eq!((key.next_rotation_time(), key.is_rotation_due(at(u64::MAX))), (None, false));
     assert!(key.check_usable().is_ok() && version.check_usable().is_ok());
 }
 
@@ -82,7 +86,7 @@ fn repeated_rotation_adds_one_version() {
     let (number, version) =
         key.add_version(1, RotationCause::Operator, None, material(2), stamp(2_000, 6)).expect("rotates");
     assert_eq!((number, key.primary, key.last_version, key.revision), (2, 2, 2, Revision(6)));
-    assert_eq!((version.cause, version.created, version.wrapped), (RotationCause::Operator, Time(2_000), vec![2]));
+    assert_eq!((version.cause, version.created, version.wrapped), (RotationCause::Operator, at(2_000), vec![2]));
     assert_eq!(version.public, [2, 2]);
     assert_rotation_refused(&mut key, 1, RotationCause::Operator, 3_000, Reason::PreconditionFailed);
 }
@@ -91,11 +95,11 @@ fn repeated_rotation_adds_one_version() {
 fn scheduled_rotation_happens_exactly_once() {
     let (mut key, _) = key(Some(PERIOD));
     let due = 1_000 + PERIOD.0;
-    assert_eq!(key.next_rotation_time(), Some(Time(due)));
+    assert_eq!(key.next_rotation_time(), Some(at(due).at_most(Millis::ZERO)));
     assert_rotation_refused(&mut key, 1, RotationCause::Schedule, due - 1, Reason::NotDue);
-    assert!(key.is_rotation_due(Time(due)));
+    assert!(key.is_rotation_due(at(due)));
     key.add_version(1, RotationCause::Schedule, None, material(2), stamp(due + 7, 6)).expect("due");
-    assert_eq!(key.next_rotation_time(), Some(Time(due + 7).after(PERIOD)));
+    assert_eq!(key.next_rotation_time(), Some(at(due + 7).at_most(PERIOD)));
     assert_rotation_refused(&mut key, 1, RotationCause::Schedule, due + 8, Reason::NotDue);
     // A proposal from before the last rotation is refused, even if a rotation is due again.
     assert_rotation_refused(&mut key, 1, RotationCause::Schedule, due + 7 + PERIOD.0, Reason::NotDue);
@@ -106,7 +110,7 @@ fn scheduled_rotation_happens_exactly_once() {
 fn manual_rotation_resets_schedule() {
     let (mut key, _) = key(Some(PERIOD));
     key.add_version(1, RotationCause::Operator, None, material(2), stamp(30_000, 6)).expect("rotates");
-    assert_eq!(key.next_rotation_time(), Some(Time(30_000).after(PERIOD)));
+    assert_eq!(key.next_rotation_time(), Some(at(30_000).at_most(PERIOD)));
     assert_rotation_refused(&mut key, 2, RotationCause::Schedule, 1_000 + PERIOD.0, Reason::NotDue);
 }
 
@@ -117,11 +121,11 @@ fn disabled_key_cannot_be_used_or_rotated() {
     assert_eq!(key.set_enabled(false, Revision(9)), Ok(false), "already disabled");
     assert_eq!(key.revision, Revision(8));
     assert_eq!(key.check_usable().expect_err("disabled").reason, Reason::KeyDisabled);
-    assert_eq!((key.next_rotation_time(), key.is_rotation_due(Time::NEVER)), (None, false));
+    assert_eq!((key.next_rotation_time(), key.is_rotation_due(at(u64::MAX))), (None, false));
     assert_rotation_refused(&mut key, 1, RotationCause::Schedule, u64::MAX, Reason::KeyDisabled);
     assert_rotation_refused(&mut key, 1, RotationCause::Operator, 2_000, Reason::KeyDisabled);
     assert_eq!(key.set_enabled(true, Revision(10)), Ok(true));
-    assert!(key.is_rotation_due(Time(1_000).after(PERIOD)), "rotation that became due while disabled is still due");
+    assert!(key.is_rotation_due(at(1_000).after(PERIOD)), "rotation that became due while disabled is still due");
 }
 
 #[test]
@@ -138,7 +142,7 @@ fn disabled_version_is_unusable() {
 fn shortened_period_counts_from_primary_activation() {
     let (mut key, version) = key(Some(Millis::from_days(90)));
     key.update(KeyChange::with_rotation_period(Some(PERIOD)), MIN_PERIODS, &version, Revision(6)).expect("set");
-    assert_eq!((key.next_rotation_time(), key.revision), (Some(Time(1_000).after(PERIOD)), Revision(6)));
+    assert_eq!((key.next_rotation_time(), key.revision), (Some(at(1_000).at_most(PERIOD)), Revision(6)));
     key.update(KeyChange::with_rotation_period(None), MIN_PERIODS, &version, Revision(7)).expect("cleared");
     assert_eq!((key.next_rotation_time(), key.rotation), (None, None));
 }
@@ -151,7 +155,7 @@ fn update_preserves_unspecified_settings() {
     key.update(change, MIN_PERIODS, &version, Revision(6)).expect("changed");
     assert_eq!(
         (&key.labels, key.deletion_protection, key.next_rotation_time()),
-        (&labels, true, Some(Time(1_000).after(PERIOD)))
+        (&labels, true, Some(at(1_000).at_most(PERIOD)))
     );
     key.update(KeyChange::with_rotation_period(None), MIN_PERIODS, &version, Revision(7)).expect("changed");
     assert_eq!((&key.labels, key.deletion_protection, key.next_rotation_time()), (&labels, true, None));
@@ -251,22 +255,22 @@ fn scheduled_destruction_blocks_use_and_is_cancelable() {
     let (mut key, mut version) = key(Some(PERIOD));
     assert_eq!(key.waiting_period, WAITING_PERIOD_DEFAULT);
     key.set_enabled(false, Revision(6)).expect("disabled");
-    let scheduled = key.destruction_schedule(DAY, true, Time(5_000));
+    let scheduled = key.destruction_schedule(DAY, true, at(5_000));
     assert_eq!(
         scheduled,
         ScheduledDestruction {
-            due: Time(5_000).after(WAITING_PERIOD_DEFAULT),
+            due: at(5_000).at_least(WAITING_PERIOD_DEFAULT),
             urgent: true,
             period: Some(WAITING_PERIOD_DEFAULT)
         }
     );
     let raised = Millis::from_days(90);
     assert_eq!(
-        key.destruction_schedule(raised, false, Time(5_000)).due,
-        Time(5_000).after(raised),
+        key.destruction_schedule(raised, false, at(5_000)).due,
+        at(5_000).at_least(raised),
         "a raised namespace minimum applies"
     );
-    assert!(!scheduled.is_due(Time(scheduled.due.0 - 1)) && scheduled.is_due(scheduled.due));
+    assert_eq!([4_999, 5_000].map(|now| scheduled.is_due(at(now).after(WAITING_PERIOD_DEFAULT))), [false, true]);
 
     key.schedule_destruction(scheduled, stamp(5_000, 7));
     version.schedule_destruction(scheduled, stamp(5_000, 7));
@@ -297,11 +301,11 @@ fn scheduled_destruction_blocks_use_and_is_cancelable() {
 /// A restore restarts the waiting period, because the destruction may have been canceled after the backup was taken.
 #[test]
 fn backup_restore_restarts_waiting_period() {
-    let mut scheduled = ScheduledDestruction { due: Time(5_000), urgent: true, period: None };
-    scheduled.restart(DAY, Time(9_000));
-    assert_eq!(scheduled.due, Time(9_000).after(DAY));
-    scheduled.restart(DAY, Time(0));
-    assert_eq!(scheduled.due, Time(9_000).after(DAY), "due time must not move earlier");
+    let mut scheduled = ScheduledDestruction { due: at(5_000).at_least(Millis::ZERO), urgent: true, period: None };
+    scheduled.restart(DAY, at(9_000));
+    assert_eq!(scheduled.due, at(9_000).at_least(DAY));
+    scheduled.restart(DAY, at(0));
+    assert_eq!(scheduled.due, at(9_000).at_least(DAY), "due time must not move earlier");
 }
 
 #[test]
@@ -344,10 +348,10 @@ fn pre_active_version_is_unusable_until_activated() {
     assert_eq!(next.set_enabled(true, Revision(8)), Ok(true));
     assert_eq!(next.state, VersionState::PreActive);
     key.activate(two, &mut next, stamp(3_000, 8)).expect("activates");
-    assert_eq!((key.primary, next.state, next.activated), (2, VersionState::Enabled, Some(Time(3_000))));
-    assert_eq!(key.next_rotation_time(), Some(Time(3_000).after(PERIOD)), "rotation period counts from activation");
+    assert_eq!((key.primary, next.state, next.activated), (2, VersionState::Enabled, Some(at(3_000))));
+    assert_eq!(key.next_rotation_time(), Some(at(3_000).at_most(PERIOD)), "rotation period counts from activation");
     key.update(KeyChange::with_rotation_period(Some(PERIOD)), MIN_PERIODS, &next, Revision(9)).expect("set");
-    assert_eq!(key.next_rotation_time(), Some(Time(3_000).after(PERIOD)));
+    assert_eq!(key.next_rotation_time(), Some(at(3_000).at_most(PERIOD)));
     assert_eq!(
         refusal_reason(key.activate(two, &mut next, stamp(4_000, 9))),
         Some(Reason::PreconditionFailed),
@@ -413,7 +417,7 @@ fn key_with_policy(usage: UsagePolicy) -> (Key, KeyVersion) {
 }
 
 fn granted_usage(uses: u64) -> VersionUsage {
-    VersionUsage { granted: Usage { uses, bytes: 0 }, ..VersionUsage::new(Time(1_000)) }
+    VersionUsage { granted: Usage { uses, bytes: 0 }, ..VersionUsage::new(at(1_000)) }
 }
 
 #[test]
@@ -441,11 +445,10 @@ fn backup_restore_exhausts_versions_with_usage_limit() {
     let (mut key, version) = key_with_policy(UsagePolicy { usage_limit, ..UsagePolicy::default() });
     let mut row = granted_usage(0);
     let amount = Usage { uses: 1, bytes: 5 };
-    assert_eq!(key.grant_quota(1, &version, &mut row, amount, 3, Time(2_000)).map(|block| block.uses), Ok(416));
+    assert_eq!(key.grant_quota(1, &version, &mut row, amount, 3, at(2_000)).map(|block| block.uses), Ok(416));
     key.skip_lost_versions(1, Revision(6));
-    let refusal = key
-        .grant_quota(1, &version, &mut row, amount, 3, Time(2_000))
-        .expect_err("usage before the restore is unknown");
+    let refusal =
+        key.grant_quota(1, &version, &mut row, amount, 3, at(2_000)).expect_err("usage before the restore is unknown");
     assert_eq!(refusal.reason, Reason::UsageExhausted);
     assert!(key.is_usage_rotation_due(None), "rotation is due");
     let expect_last = key.last_version;
@@ -455,7 +458,7 @@ fn backup_restore_exhausts_versions_with_usage_limit() {
     assert_eq!(number, 65_536);
     assert!(
         !key.is_usage_rotation_due(None)
-            && key.grant_quota(number, &next, &mut granted_usage(0), amount, 3, Time(2_000)).is_ok()
+            && key.grant_quota(number, &next, &mut granted_usage(0), amount, 3, at(2_000)).is_ok()
     );
     // A key without a usage limit is unaffected.
     let (mut unlimited, _) = self::key(None);
@@ -468,7 +471,7 @@ fn quota_is_granted_only_for_usable_versions() {
     let usage_limit = UsageLimits { uses: Some(10_000), bytes: None };
     let (mut key, mut version) = key_with_policy(UsagePolicy { usage_limit, ..UsagePolicy::default() });
     let grant = |key: &Key, version: &KeyVersion| {
-        key.grant_quota(1, version, &mut granted_usage(0), Usage { uses: 1, bytes: 5 }, 3, Time(2_000))
+        key.grant_quota(1, version, &mut granted_usage(0), Usage { uses: 1, bytes: 5 }, 3, at(2_000))
             .map_err(|refusal| refusal.reason)
     };
     assert!(grant(&key, &version).is_ok());

@@ -88,7 +88,7 @@ impl Key {
             return Err(Refusal::invalid(format!("an imported version can be at most {KEY_VERSIONS_MAX}")));
         }
         let cause = if self.version_count == 0 { RotationCause::Created } else { RotationCause::Operator };
-        let activated = active_since.min(stamp.now);
+        let activated = stamp.now.back_to(active_since);
         self.last_version = self.last_version.max(number);
         self.revision = stamp.revision;
         self.version_count = self.version_count.saturating_add(1);

@@ -133,7 +133,7 @@ impl KmipObject {
         if material.origin == Origin::Generated {
             object.set(Attribute::new(attribute::ORIGINAL_CREATION_DATE, seconds(now)));
         }
-        object.state = object.state(now);
+        object.state = object.state_to_store(false, now);
         Ok(object)
     }
 
@@ -246,7 +246,8 @@ impl KmipObject {
             KmipChange::Destroy => {}
         }
         object.set(Attribute::new(attribute::LAST_CHANGE_DATE, seconds(now)));
-        object.state = object.state(now);
+        let is_revoked = self.state == KmipState::Deactivated || matches!(change, KmipChange::Revoke(_));
+        object.state = object.state_to_store(is_revoked, now);
         Ok(object)
     }
 
@@ -345,6 +346,14 @@ impl KmipObject {
             created: Revision::NONE,
             state: KmipState::PreActive,
             attributes,
+        }
+    }
+
+    /// Only a revocation deactivates an object for good. A date may have passed only because the clocks are ahead.
+    fn state_to_store(&self, is_revoked: bool, now: Time) -> KmipState {
+        match self.state(now) {
+            KmipState::Deactivated if !is_revoked => KmipState::Active,
+            state => state,
         }
     }
 

@@ -300,6 +300,9 @@ fn dates_advance_the_state_and_an_earlier_clock_does_not_undo_a_change() {
     let object = create(vec![date(ACTIVATION_DATE, 2_000), date(DEACTIVATION_DATE, 3_000)]);
     let states = [1_999, 2_000, 2_999, 3_000].map(|now| object.state(at(now)));
     assert_eq!(states, [PreActive, Active, Active, Deactivated]);
+    let note = KmipChange::Add(Attribute::new(CONTACT_INFORMATION, "ops"));
+    let changed = object.changed(&note, at(9_000)).expect("is accepted");
+    assert_eq!(changed.state(at(2_500)), Active, "a change while the clocks are ahead does not deactivate it");
     assert_eq!(reason(object.changed(&KmipChange::Destroy, at(2_000))), Some(Reason::PreconditionFailed));
     let extension = KmipChange::Modify(date(DEACTIVATION_DATE, 9_000));
     assert_eq!([2_999, 3_000].map(|now| object.changed(&extension, at(now)).is_ok()), [true, false]);

@@ -4,7 +4,7 @@
 //! the granted total.
 
 use serde::{Deserialize, Serialize};
-use types::{Millis, Reason, Refusal, Time, named_enum};
+use types::{Millis, Moment, Reason, Refusal, Time, named_enum};
 
 use crate::limits::{
     ROTATE_AFTER_BYTES_MIN, ROTATE_AFTER_USES_MIN, UNARY_PLAINTEXT_BYTES_MAX, USAGE_BLOCK_BYTES_MAX,
@@ -67,9 +67,9 @@ pub struct UsageChange {
 pub struct VersionUsage {
     /// Sum of all granted blocks.
     pub granted: Usage,
-    /// Cluster time of the first grant. Usage from before counting began is not included.
-    pub since: Time,
-    /// Cluster time of the latest grant.
+    /// The moment of the first grant. Usage from before counting began is not included.
+    pub since: Moment,
+    /// The time of the latest grant.
     pub last_grant_time: Time,
     /// Number of blocks granted.
     pub blocks: u64,
@@ -258,8 +258,8 @@ impl UsagePolicy {
 impl VersionUsage {
     /// Returns a record with no quota granted yet.
     #[must_use]
-    pub fn new(now: Time) -> Self {
-        Self { granted: Usage::default(), since: now, last_grant_time: now, blocks: 0 }
+    pub fn new(now: Moment) -> Self {
+        Self { granted: Usage::default(), since: now, last_grant_time: now.wall, blocks: 0 }
     }
 
     /// Grants one node a block (a portion for its exclusive use) of quota. `nodes` is the number of nodes that share
@@ -271,7 +271,13 @@ impl VersionUsage {
     ///
     /// # Errors
     /// Returns `UsageExhausted` if less than `min_amount` remains under the hard limit.
-    pub fn grant(&mut self, policy: &UsagePolicy, min_amount: Usage, nodes: u64, now: Time) -> Result<Usage, Refusal> {
+    pub fn grant(
+        &mut self,
+        policy: &UsagePolicy,
+        min_amount: Usage,
+        nodes: u64,
+        now: Moment,
+    ) -> Result<Usage, Refusal> {
         let UsagePolicy { rotate_after, usage_limit } = policy;
         let remaining = usage_limit.remaining(self.granted);
         if remaining.checked_sub(min_amount).is_none() {
@@ -294,7 +300,7 @@ impl VersionUsage {
         };
         let counted = |amount: u64| if amount == u64::MAX { 0 } else { amount };
         self.granted = self.granted.saturating_add(Usage { uses: counted(block.uses), bytes: counted(block.bytes) });
-        self.last_grant_time = now;
+        self.last_grant_time = now.wall;
         self.blocks = self.blocks.saturating_add(1);
         Ok(block)
     }
@@ -305,14 +311,15 @@ impl VersionUsage {
     /// There is no estimate until [`MIN_FORECAST_WINDOW`] has elapsed and more than two blocks of quota per node have
     /// been granted. Earlier estimates would overstate the rate, because quota is granted before it is consumed.
     #[must_use]
-    pub fn forecast(&self, limits: &UsageLimits, nodes: u64, now: Time) -> Option<Time> {
-        let elapsed = u128::from(now.since(self.since).0);
-        let has_enough_data = self.blocks > nodes.saturating_mul(2) && now.since(self.since) >= MIN_FORECAST_WINDOW;
+    pub fn forecast(&self, limits: &UsageLimits, nodes: u64, now: Moment) -> Option<Time> {
+        let elapsed = now.running.since(self.since.running);
+        let has_enough_data = self.blocks > nodes.saturating_mul(2) && elapsed >= MIN_FORECAST_WINDOW;
         let estimate = |limit: Option<u64>, used: u64| match limit {
-            Some(limit) if used >= limit => Some(self.last_grant_time),
+            Some(limit) if used >= limit => Some(self.last_grant_time.min(now.wall)),
             Some(limit) if used > 0 && has_enough_data => {
-                let total_millis = elapsed.saturating_mul(u128::from(limit)) / u128::from(used);
-                Some(self.since.after(Millis(u64::try_from(total_millis).unwrap_or(u64::MAX))))
+                let millis_left =
+                    u128::from(elapsed.0).saturating_mul(u128::from(limit.saturating_sub(used))) / u128::from(used);
+                Some(now.wall.after(Millis(u64::try_from(millis_left).unwrap_or(u64::MAX))))
             }
             _ => None,
         };

@@ -16,8 +16,12 @@ fn limit_policy(usage_limit: UsageLimits) -> UsagePolicy {
     UsagePolicy { usage_limit, ..UsagePolicy::default() }
 }
 
+fn at(now: u64) -> Moment {
+    Moment::start(Time(now))
+}
+
 fn new_usage() -> VersionUsage {
-    VersionUsage::new(Time(0))
+    VersionUsage::new(at(0))
 }
 
 fn refusal_reason<T: std::fmt::Debug>(outcome: Result<T, Refusal>) -> Reason {
@@ -30,17 +34,17 @@ const ONE_USE: Usage = Usage { uses: 1, bytes: 10 };
 fn block_is_fraction_of_remaining_quota() {
     let mut used = new_usage();
     // The first block is 10,000 / (8 · 3). The second is the same fraction of the remainder.
-    assert_eq!(used.grant(&limit_policy(uses(10_000)), ONE_USE, 3, Time(1)).map(|block| block.uses), Ok(416));
-    assert_eq!(used.grant(&limit_policy(uses(10_000)), ONE_USE, 3, Time(2)).map(|block| block.uses), Ok(399));
-    assert_eq!((used.granted, used.since, used.last_grant_time), (Usage { uses: 815, bytes: 0 }, Time(0), Time(2)));
-    let largest = new_usage().grant(&limit_policy(uses(USAGE_LIMIT_MAX)), ONE_USE, 1, Time(1)).expect("granted");
+    assert_eq!(used.grant(&limit_policy(uses(10_000)), ONE_USE, 3, at(1)).map(|block| block.uses), Ok(416));
+    assert_eq!(used.grant(&limit_policy(uses(10_000)), ONE_USE, 3, at(2)).map(|block| block.uses), Ok(399));
+    assert_eq!((used.granted, used.since, used.last_grant_time), (Usage { uses: 815, bytes: 0 }, at(0), Time(2)));
+    let largest = new_usage().grant(&limit_policy(uses(USAGE_LIMIT_MAX)), ONE_USE, 1, at(1)).expect("granted");
     assert_eq!(largest.uses, USAGE_BLOCK_USES_MAX);
 }
 
 #[test]
 fn unlimited_fields_are_not_counted() {
     let mut used = new_usage();
-    let block = used.grant(&limit_policy(bytes(1_000_000)), ONE_USE, 3, Time(1)).expect("granted");
+    let block = used.grant(&limit_policy(bytes(1_000_000)), ONE_USE, 3, at(1)).expect("granted");
     assert_eq!((block.uses, used.granted.uses), (u64::MAX, 0));
     assert_eq!((block.bytes, used.granted.bytes), (41_666, 41_666));
 }
@@ -50,11 +54,11 @@ fn large_request_is_granted_while_quota_remains() {
     let policy = limit_policy(bytes(100_000));
     let large = Usage { uses: 1, bytes: 65_536 };
     let mut used = new_usage();
-    assert_eq!(used.grant(&policy, large, 3, Time(1)).map(|block| block.bytes), Ok(65_536));
+    assert_eq!(used.grant(&policy, large, 3, at(1)).map(|block| block.bytes), Ok(65_536));
     let before = used;
-    assert_eq!(refusal_reason(used.grant(&policy, large, 3, Time(1))), Reason::UsageExhausted);
+    assert_eq!(refusal_reason(used.grant(&policy, large, 3, at(1))), Reason::UsageExhausted);
     assert_eq!(used, before, "a refused grant must not consume quota");
-    assert!(used.grant(&policy, ONE_USE, 3, Time(1)).is_ok());
+    assert!(used.grant(&policy, ONE_USE, 3, at(1)).is_ok());
 }
 
 #[test]
@@ -62,7 +66,7 @@ fn rotation_threshold_does_not_block_grants() {
     let policy = UsagePolicy { rotate_after: uses(2_400), ..UsagePolicy::default() };
     let mut used = new_usage();
     let blocks: Vec<u64> = (0..30)
-        .map(|_| used.grant(&policy, ONE_USE, 3, Time(1)).expect("a rotation threshold never refuses a grant").uses)
+        .map(|_| used.grant(&policy, ONE_USE, 3, at(1)).expect("a rotation threshold never refuses a grant").uses)
         .collect();
     assert_eq!(blocks, vec![100; 30]);
     assert!(policy.rotate_after.is_reached_by(used.granted));
@@ -121,18 +125,20 @@ fn limits_are_updated_independently() {
 fn forecast_extrapolates_average_rate() {
     let mut used = new_usage();
     let minute = MIN_FORECAST_WINDOW.0;
-    assert_eq!(used.forecast(&uses(1_000), 3, Time(minute)), None);
+    assert_eq!(used.forecast(&uses(1_000), 3, at(minute)), None);
     used.granted = Usage { uses: 250, bytes: 0 };
     used.blocks = 7;
-    assert_eq!(used.forecast(&uses(1_000), 3, Time(minute - 1)), None, "too early for a forecast");
+    assert_eq!(used.forecast(&uses(1_000), 3, at(minute - 1)), None, "too early for a forecast");
     let few = VersionUsage { blocks: 6, ..used };
-    assert_eq!(few.forecast(&uses(1_000), 3, Time(minute)), None, "too few blocks for a forecast");
-    assert_eq!(used.forecast(&uses(1_000), 3, Time(minute)), Some(Time(4 * minute)));
+    assert_eq!(few.forecast(&uses(1_000), 3, at(minute)), None, "too few blocks for a forecast");
+    assert_eq!(used.forecast(&uses(1_000), 3, at(minute)), Some(Time(4 * minute)));
+    let ahead = Moment { wall: Time(1_000 * minute), ..at(minute) };
+    assert_eq!(used.forecast(&uses(1_000), 3, ahead), Some(Time(1_003 * minute)), "the rate is by running time");
     let either = UsageLimits { uses: Some(1_000), bytes: Some(1) };
-    assert_eq!(used.forecast(&either, 3, Time(minute)), Some(Time(4 * minute)));
+    assert_eq!(used.forecast(&either, 3, at(minute)), Some(Time(4 * minute)));
     used.granted.uses = 1_000;
     used.last_grant_time = Time(600);
-    assert_eq!(used.forecast(&uses(1_000), 3, Time(700)), Some(Time(600)), "reached");
+    assert_eq!(used.forecast(&uses(1_000), 3, at(700)), Some(Time(600)), "reached");
 }
 
 /// A node that requests only operations (`uses`) must not also be granted `bytes`, which would be counted but never
@@ -141,9 +147,9 @@ fn forecast_extrapolates_average_rate() {
 fn only_requested_fields_are_granted() {
     let policy = limit_policy(UsageLimits { uses: Some(10_000), bytes: Some(1_000_000) });
     let mut used = new_usage();
-    let uses_only = used.grant(&policy, Usage { uses: 1, bytes: 0 }, 3, Time(1));
+    let uses_only = used.grant(&policy, Usage { uses: 1, bytes: 0 }, 3, at(1));
     assert_eq!((uses_only, used.granted), (Ok(Usage { uses: 416, bytes: 0 }), Usage { uses: 416, bytes: 0 }));
-    let bytes_only = used.grant(&policy, Usage { uses: 0, bytes: 1 }, 3, Time(1));
+    let bytes_only = used.grant(&policy, Usage { uses: 0, bytes: 1 }, 3, at(1));
     assert_eq!(bytes_only, Ok(Usage { uses: 0, bytes: 41_666 }));
 }
 
@@ -172,7 +178,7 @@ proptest! {
         let mut total = Usage::default();
         for (uses, bytes, nodes) in requests {
             let min_amount = Usage { uses, bytes };
-            match used.grant(&policy, min_amount, nodes, Time(1)) {
+            match used.grant(&policy, min_amount, nodes, at(1)) {
                 Ok(block) => {
                     prop_assert!(block.checked_sub(min_amount).is_some(), "granted less than requested");
                     total = total.saturating_add(block);

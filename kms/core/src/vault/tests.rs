@@ -6,7 +6,7 @@ use crypto::SecretBytes;
 use crypto::any_hash::AnyHash;
 use crypto::asymmetric::PssSalt;
 use crypto::hash::HashFunction;
-use types::{KeyId, KeyName, Millis, Reason, Time};
+use types::{KeyId, KeyName, Millis, Moment, Reason, Time};
 
 use super::*;
 use crate::key::ChangeStamp;
@@ -48,7 +48,7 @@ impl Recorded {
         let settings = KeySettings { vault: vault.into_stored(), ..KeySettings::default() };
         let periods = MinPeriods { rotation: Millis::ZERO, waiting_period: Millis::ZERO };
         let id = KeyId([1; 16]);
-        let stamp = ChangeStamp { now: Time::EPOCH, revision: Revision::NONE };
+        let stamp = ChangeStamp { now: Moment::default(), revision: Revision::NONE };
         let wrapped = WrappedMaterial::symmetric(vec![0]);
         Self {
             key: Key::create(id, algorithm, settings, periods, wrapped, stamp).expect("valid settings").0,
@@ -199,7 +199,7 @@ fn every_text_has_a_valid_native_name() {
 
 #[test]
 fn a_restore_does_not_block_the_versions_of_a_migration() {
-    let stamp = ChangeStamp { now: Time::EPOCH, revision: Revision::NONE };
+    let stamp = ChangeStamp { now: Moment::default(), revision: Revision::NONE };
     for rotation_paused in [true, false] {
         let mut key = Recorded::all().remove(0).key;
         key.vault = VaultSettings { rotation_paused, ..VaultSettings::default() }.into_stored();
@@ -220,7 +220,7 @@ fn random_nonces_are_limited_whatever_the_settings() {
     let version = crate::KeyVersion::new(
         crate::RotationCause::Created,
         WrappedMaterial::symmetric(vec![0]),
-        Time::EPOCH,
+        Moment::default(),
         Revision::NONE,
     );
     assert_eq!(key.usage.rotate_after.uses, Some(ROTATE_AFTER_USES));
@@ -233,8 +233,9 @@ fn random_nonces_are_limited_whatever_the_settings() {
     );
     for (uses, is_granted) in [(RANDOM_NONCES_MAX - 1, true), (RANDOM_NONCES_MAX, false)] {
         let granted = crate::Usage { uses, bytes: 0 };
-        let mut used = crate::VersionUsage { granted, since: Time::EPOCH, last_grant_time: Time::EPOCH, blocks: 1 };
+        let mut used =
+            crate::VersionUsage { granted, since: Moment::default(), last_grant_time: Time::EPOCH, blocks: 1 };
         let one = crate::Usage { uses: 1, bytes: 1 };
-        assert_eq!(key.grant_quota(1, &version, &mut used, one, 1, Time::EPOCH).is_ok(), is_granted);
+        assert_eq!(key.grant_quota(1, &version, &mut used, one, 1, Moment::default()).is_ok(), is_granted);
     }
 }

@@ -8,10 +8,10 @@ use types::Reason;
 /// Maximum number of destructions proposed per tick.
 const DESTRUCTIONS_PER_TICK: usize = 64;
 
-/// Destroys keys and namespaces whose waiting period has expired in cluster time. `apply` checks each again, so
+/// Destroys keys and namespaces whose waiting period has passed. `apply` checks each again, so
 /// duplicates are harmless.
 pub(super) async fn destroy_due(unsealed: &UnsealedNode, state: &State) {
-    let due: Vec<_> = state.destructions_due(state.time()).take(DESTRUCTIONS_PER_TICK).collect();
+    let due: Vec<_> = state.destructions_due(state.now()).take(DESTRUCTIONS_PER_TICK).collect();
     for due in due {
         if unsealed.stop.is_cancelled() || !unsealed.is_leader() {
             return;

@@ -26,7 +26,7 @@ pub(crate) async fn run(unsealed: Arc<UnsealedNode>) {
     while unsealed.stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
         delay = TICK_INTERVAL;
         let state = unsealed.state();
-        let due = state.erasure_due(unsealed.node, state.time());
+        let due = state.erasure_due(unsealed.node, state.now());
         // A removed node cannot report an erasure.
         let Some(Revision(upto)) = due.filter(|_| state.node(unsealed.node).is_some()) else { continue };
         drop(state);

@@ -35,10 +35,10 @@ pub(super) async fn run_slow_rotations(node: Arc<Node>, unsealed: Arc<UnsealedNo
     }
 }
 
-/// Rotates one batch of keys that are due by cluster time or by usage. Returns true if a full batch succeeded, in
+/// Rotates one batch of keys that are due by schedule or by usage. Returns true if a full batch succeeded, in
 /// which case more may be due. `apply` refuses a duplicate rotation for the same cause.
 pub(super) async fn rotate_due(node: &Node, unsealed: &UnsealedNode, state: &State, speed: GenerationSpeed) -> bool {
-    let due = state.rotations_due(state.time()).filter(|due| {
+    let due = state.rotations_due(state.now()).filter(|due| {
         let key = state.key(due.namespace, due.name);
         key.is_some_and(|key| key.algorithm.is_slow_to_generate()) == (speed == GenerationSpeed::Slow)
     });

@@ -25,7 +25,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
 /// Returns the commands that remove the tombstones of keys that were destroyed long ago, the data subjects of
 /// destroyed namespaces, and the counts of past budget periods.
 fn expired(state: &State) -> Vec<Command> {
-    let keys = state.tombstones_due(state.time()).take(PRUNED_PER_TICK).map(|(namespace, name)| {
+    let keys = state.tombstones_due(state.now()).take(PRUNED_PER_TICK).map(|(namespace, name)| {
         let namespace = namespace.clone();
         let name = name.clone();
         let version = None;

@@ -6,9 +6,10 @@ use ::kms::kmip::{Attribute, Cipher, CipherText, KmipChange, KmipMaterial, KmipO
 use ::kms::wrapping::MaterialWrapContext;
 use ::kms::{KeyMaterial, KeySettings};
 use audit::Detail;
+use kernel::common::clock;
 use kernel::common::resource_name;
 use kernel::keystore::keyring::namespace_kek;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::node::unsealed::StateView;
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
@@ -54,7 +55,7 @@ impl Mutation<KmsFeature> for wire::CreateKmipObjectRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         check_port(context.caller)?;
         let owner = context.caller.principal.clone();
-        let now = effective_time(context.state);
+        let now = clock::now(context.state).wall;
         let (namespace, name) = self.target(context.caller)?.key()?;
         let mut attributes = parse(&self.attributes)?;
         let mut replaces = None;
@@ -106,7 +107,7 @@ impl Mutation<KmsFeature> for wire::ImportKmipObjectRequest {
         }
         let attributes = parse(&self.attributes)?;
         let material = KmipMaterial::decode(&self.object, &attributes)?;
-        let now = effective_time(context.state);
+        let now = clock::now(context.state).wall;
         let kmip = Some(Box::new(KmipObject::import(owner, self.identifier.clone(), &material, attributes, now)?));
         create_command(context, namespace, name, &material, KeySettings { kmip, ..KeySettings::default() })
     }
@@ -221,7 +222,7 @@ macro_rules! use_object {
 
             async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
                 let (object, material) = unwrap(context)?;
-                let response = $run(self, object, &material, effective_time(&context.state))?;
+                let response = $run(self, object, &material, clock::now(&context.state).wall)?;
                 Ok((response, Detail::new().count("version", VERSION.into())))
             }
         }
@@ -299,7 +300,7 @@ fn check_owner(object: &KmipObject, caller: &Principal) -> Result<(), Refusal> {
 fn may_be_lagging(state: &State, target: &Target, needs_activation: bool) -> bool {
     let found = target.key().and_then(|(namespace, name)| state.kmip_object(&namespace, &name));
     found.map_or(true, |(key, object)| {
-        let is_pre_active = object.state(effective_time(state)) == KmipState::PreActive;
+        let is_pre_active = object.state(clock::now(state).wall) == KmipState::PreActive;
         is_unprotected(state, key.id, VERSION) || (needs_activation && is_pre_active)
     })
 }
@@ -325,7 +326,7 @@ async fn locate(
     criteria: &[Attribute],
 ) -> Result<wire::LocateKmipObjectsResponse, Refusal> {
     let namespace = context.target.namespace()?;
-    let now = effective_time(state);
+    let now = clock::now(state).wall;
     state.check_usable(namespace)?;
     let bytes: usize = criteria.iter().map(Attribute::size).sum();
     if bytes > KMIP_OBJECT_BYTES_MAX {
@@ -380,7 +381,7 @@ fn create_command(
 fn describe(state: &State, target: &Target) -> Result<wire::KmipObject, Refusal> {
     let (namespace, name) = target.key()?;
     let key = find_key(state, &namespace, &name)?;
-    let attributes = key.kmip.iter().flat_map(|object| object.attributes(effective_time(state)));
+    let attributes = key.kmip.iter().flat_map(|object| object.attributes(clock::now(state).wall));
     let attributes = attributes.map(|attribute| attribute.to_item().encode()).collect();
     Ok(wire::KmipObject { attributes, ..kms::kmip_object(state, key).unwrap_or_default() })
 }

@@ -539,9 +539,6 @@ service! {
     /// Changes the limits on agents, registration entries and role bindings. Fails with PRECONDITION_FAILED if a limit
     /// would drop below what is in use.
     mutate set_limits(SetLimitsRequest) -> ClusterLimits;
-    /// Sets cluster time to the time of most nodes' clocks. If it moves backward, everything that was dated by the wrong
-    /// time is repaired. Without an admin, use `SealService.RecoverTime`.
-    mutate reset_time(ResetTimeRequest) -> ResetTimeResponse;
     /// Returns the caller's principal and role bindings.
     read who_am_i(WhoAmIRequest) -> WhoAmIResponse;
     /// Transfers Raft leadership to another voter, and returns when that voter is the leader. Fails with
@@ -557,9 +554,6 @@ service! {
     /// Raises the state machine version. Every node must run a build that supports the new version, and cannot be
     /// downgraded to an older build afterward.
     mutate upgrade(UpgradeRequest) -> UpgradeResponse;
-    /// Confirms that the nodes' clocks are right. If they are ahead of cluster time, it adopts them. Scheduled destructions
-    /// are paused after a jump of more than one hour until it is confirmed or reset.
-    mutate confirm_time(ConfirmTimeRequest) -> ConfirmTimeResponse;
 }
 
 service! {

@@ -11,7 +11,7 @@ use audit::Record;
 use audit_store::{AuditStore, OutcomeKind, Query};
 use compliance::facts::{BACKUP_AGE_MAX, INACTIVITY_MAX, Search};
 use state::State;
-use types::{Action, Millis, OperatorName, Principal, Time};
+use types::{Action, Millis, Moment, OperatorName, Principal, Time};
 
 /// An assessment stops reading pages after this time.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -19,7 +19,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
 const FAST_SEARCH: Duration = Duration::from_millis(100);
 /// A slower search is repeated after this multiple of the time by which it exceeded [`FAST_SEARCH`].
 const PAUSE_FACTOR: u32 = 300;
-/// A record that is further in the future is from before a time reset, and does not show recent activity.
+/// A record that is further in the future was dated by clocks that were ahead, and does not show recent activity.
 const FUTURE_MAX: Millis = Millis::from_hours(1);
 
 /// What a search looks for.
@@ -46,12 +46,13 @@ struct Progress {
 }
 
 /// Returns the searches that the checks need. An operator that enrolled recently needs no search.
-pub(super) fn targets(state: &State, now: Time) -> BTreeSet<Target> {
+pub(super) fn targets(state: &State, now: Moment) -> BTreeSet<Target> {
     let operators = state
         .operators(None, usize::MAX)
         .items
         .into_iter()
-        .filter(|(_, row)| row.revoked.is_none() && now < row.expires && now.since(row.enrolled) > INACTIVITY_MAX);
+        .filter(|(_, row)| row.revoked.is_none() && !row.expires.has_passed(now))
+        .filter(|(_, row)| now.wall.since(row.enrolled) > INACTIVITY_MAX);
     operators.map(|(name, _)| Target::Operator(name.clone())).chain([Target::Backup]).collect()
 }
 

@@ -12,8 +12,8 @@ use state::rows::NamespaceLifecycle;
 use state::{Comparison, SealKind, State};
 use types::detection::{CANARY_RULE, COMPLIANCE_RULE};
 use types::{
-    Action, Binding, CredentialKind, IdentityProviderName, KeyName, Labels, NamespaceName, NodeId, Principal, Revision,
-    Role, Time, UserId,
+    Action, Binding, CredentialKind, IdentityProviderName, KeyName, Labels, Moment, NamespaceName, NodeId, Principal,
+    Revision, Role, Time, UserId,
 };
 
 use super::activity::Target;
@@ -34,12 +34,12 @@ pub(super) struct Observations {
 }
 
 /// Returns the facts at `now`. `authorizer` has the cluster's policies. The time taken is linear in the state's size.
-pub(super) fn gather(state: &State, authorizer: &Authorizer, observed: Observations, now: Time) -> Facts {
+pub(super) fn gather(state: &State, authorizer: &Authorizer, observed: Observations, now: Moment) -> Facts {
     let bindings = state.unexpired_bindings(None, None, usize::MAX, now).items;
     let settings = state.security_settings();
-    let created = state.cluster().map_or(now, |cluster| cluster.created);
+    let created = state.cluster().map_or(now.wall, |cluster| cluster.created);
     Facts {
-        time: now,
+        time: now.wall,
         keys: keys(state),
         root_key_since: state.root_keys().and_then(|keys| keys.since).unwrap_or(created),
         nodes: nodes(state, &observed.state_hashes),
@@ -47,7 +47,7 @@ pub(super) fn gather(state: &State, authorizer: &Authorizer, observed: Observati
         operators: operators(state, &bindings, &observed, now),
         admins: admins(state, &bindings, now),
         key_bindings: key_bindings(&bindings),
-        login_providers: login_providers(state, authorizer, now),
+        login_providers: login_providers(state, authorizer, now.wall),
         recent_backup: observed.searches.get(&Target::Backup).copied().unwrap_or_default(),
         entries: entries(state, now),
         defers_audit_sync: settings.deferred_audit_sync,
@@ -59,8 +59,8 @@ pub(super) fn gather(state: &State, authorizer: &Authorizer, observed: Observati
         open_findings: open_findings(state),
         has_destructions: state.destructions().next().is_some(),
         certificate_issuers: certificate_issuers(state),
-        valid_certificate_count: state.certificate_counts(now).0,
-        unrenewed_certificates: unrenewed_certificates(state, now),
+        valid_certificate_count: state.certificate_counts(now.wall).0,
+        unrenewed_certificates: unrenewed_certificates(state, now.wall),
         local: observed.local,
         logs: observed.logs,
     }
@@ -97,9 +97,9 @@ fn keys(state: &State) -> Vec<facts::Key> {
             ),
             is_short: matches!(key.algorithm.key_type(), Some(KeyType::Rsa2048)),
             is_enabled,
-            primary_since: primary.and_then(|version| version.activated).unwrap_or(key.created),
+            primary_since: primary.and_then(|version| version.activated).map_or(key.created, |at| at.time(state.now())),
             rotation_period: key.rotation.map(|rotation| rotation.period),
-            rotation_due: key.rotation.map(|rotation| rotation.next_due),
+            rotation_due: key.rotation.map(|rotation| rotation.next_due.time(state.now())),
             is_rotation_paused: key.is_rotation_paused(),
             is_exportable: key.exportable,
             waiting_period: (!key.deletion_protection).then_some(key.waiting_period),
@@ -110,45 +110,46 @@ fn keys(state: &State) -> Vec<facts::Key> {
 }
 
 fn nodes(state: &State, state_hashes: &BTreeMap<NodeId, Comparison>) -> Vec<facts::Node> {
+    let now = state.now();
     let nodes = state.nodes().map(|(id, row)| {
         let unerased = (state.erased_through(id).unwrap_or(Revision::NONE).0.saturating_add(1))..=state.index();
         let oldest = state.destructions().find(|(revision, _)| unerased.contains(&revision.0));
         facts::Node {
             resource: format!("nodes/{}", id.0),
             is_voter: row.is_voter,
-            last_seen: state.report(id).map_or(row.admitted, |report| report.last_seen),
+            last_seen: state.report(id).map_or(row.admitted, |report| report.at).time(now),
             has_file_seal: row.info.seals.contains(&SealKind::File),
             has_passphrase_seal: row.info.seals.contains(&SealKind::Passphrase),
             has_same_state: state_hashes.get(&id).map(|result| *result == Comparison::Equal),
             // A node that joined after a destruction may have received the material in an older snapshot.
-            unerased_since: oldest.map(|(_, destruction)| destruction.at.max(row.admitted)),
+            unerased_since: oldest.map(|(_, destruction)| destruction.at.time(now).max(row.admitted.time(now))),
         }
     });
     nodes.collect()
 }
 
-fn operators(state: &State, bindings: &[&Binding], observed: &Observations, now: Time) -> Vec<facts::Operator> {
+fn operators(state: &State, bindings: &[&Binding], observed: &Observations, now: Moment) -> Vec<facts::Operator> {
     let grantees: BTreeSet<&Principal> = bindings.iter().map(|binding| &binding.principal).collect();
     let operators = state.operators(None, usize::MAX).items.into_iter().filter(|(_, row)| row.revoked.is_none());
     let operators = operators.map(|(name, row)| {
         let principal = Principal::Operator(name.clone());
         let recent_activity = match observed.searches.get(&Target::Operator(name.clone())).copied() {
-            _ if now.since(row.enrolled) <= INACTIVITY_MAX => Search::Found(row.enrolled),
-            Some(Search::NotFound) if now.since(observed.history_start) < INACTIVITY_MAX => Search::Unknown,
+            _ if now.wall.since(row.enrolled) <= INACTIVITY_MAX => Search::Found(row.enrolled),
+            Some(Search::NotFound) if now.wall.since(observed.history_start) < INACTIVITY_MAX => Search::Unknown,
             result => result.unwrap_or_default(),
         };
         facts::Operator {
             resource: principal.to_string(),
-            expires: row.expires,
+            expires: row.expires.time(now),
             has_roles: grantees.contains(&principal),
-            recovered: state.recovery(name).map(|recovery| recovery.at),
+            recovered: state.recovery(name).map(|recovery| recovery.at.time(now)),
             recent_activity,
         }
     });
     operators.collect()
 }
 
-fn admins(state: &State, bindings: &[&Binding], now: Time) -> Vec<String> {
+fn admins(state: &State, bindings: &[&Binding], now: Moment) -> Vec<String> {
     let mut admins = BTreeSet::new();
     for binding in bindings.iter().filter(|binding| binding.role == Role::Admin) {
         match &binding.principal {
@@ -222,7 +223,7 @@ fn requires_mfa(authorizer: &Authorizer, provider: &IdentityProviderName, now: T
     })
 }
 
-fn entries(state: &State, now: Time) -> Vec<facts::Entry> {
+fn entries(state: &State, now: Moment) -> Vec<facts::Entry> {
     let mut entries = Vec::new();
     for namespace in active_namespaces(state) {
         let rows = state.entries(namespace, None, usize::MAX).items.into_iter();
@@ -252,7 +253,7 @@ fn unrenewed_certificates(state: &State, now: Time) -> Vec<facts::Certificate> {
     let certificates = state.unrenewed_certificates(now, CERTIFICATE_NOTICE).map(|(serial, row)| facts::Certificate {
         resource: format!("namespaces/{}/certificates/{}", row.namespace, serial.to_hex()),
         name: row.names.first().map(ToString::to_string).unwrap_or_default(),
-        issued: row.created,
+        issued: row.created.wall,
         expires: row.not_after,
     });
     certificates.collect()
@@ -264,7 +265,7 @@ fn open_findings(state: &State) -> Vec<facts::Finding> {
         .map(|(id, row)| facts::Finding {
             resource: format!("findings/{id}"),
             severity: row.severity,
-            created: row.created,
+            created: row.created.time(state.now()),
         })
         .collect()
 }

@@ -17,7 +17,8 @@ use audit_store::AuditStore;
 use compliance::facts::{Integrity, LocalNode, Log, Sink};
 use compliance::{Assessment, Exception};
 use config::SinkTarget;
-use kernel::node::unsealed::{UnsealedNode, effective_time};
+use kernel::common::clock;
+use kernel::node::unsealed::UnsealedNode;
 use kernel::node::{Node, audit_placement};
 use state::State;
 use state::rows::{AuditLog, CloseCause};
@@ -42,7 +43,8 @@ pub(crate) async fn assess(node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<
     let (verifier, search) = &mut *progress;
     let state = unsealed.state();
     let store = &unsealed.audit;
-    let now = effective_time(&state);
+    let moment = clock::now(&state);
+    let now = moment.wall;
 
     let mut logs = Vec::new();
     for (head, integrity) in verifier.verify_all(store, unbroken_logs(&state), now).await {
@@ -55,7 +57,7 @@ pub(crate) async fn assess(node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<
         });
     }
     let has_all_records = logs.iter().all(|log| !matches!(log.integrity, Integrity::UnavailableSince(_)));
-    search.update(store, activity::targets(&state, now), now, has_all_records).await;
+    search.update(store, activity::targets(&state, moment), now, has_all_records).await;
     let observations = Observations {
         local: local_node(node, unsealed, &state).await,
         logs,
@@ -74,7 +76,7 @@ pub(crate) async fn assess(node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<
     let run = move || {
         // The thread holds the lock, so that callers cannot start several assessments by canceling their calls.
         let _progress = progress;
-        compliance::assess(&facts::gather(&state, &authorizer, observations, now), &exceptions(&state))
+        compliance::assess(&facts::gather(&state, &authorizer, observations, moment), &exceptions(&state))
     };
     let assessment = tokio::task::spawn_blocking(run).await;
     assessment.map_err(|_| Refusal::new(Reason::Internal, "the compliance assessment was interrupted: try again"))
@@ -87,7 +89,7 @@ fn exceptions(state: &State) -> Vec<Exception> {
         resource: row.value.resource.clone(),
         owner: row.value.owner.clone(),
         reason: row.value.reason.clone(),
-        expire_time: row.value.expires,
+        expire_time: row.expires().time(state.now()),
     });
     exceptions.collect()
 }

@@ -68,7 +68,7 @@ impl Cluster {
         let preconditions = matches!(actor, Principal::Operator(_))
             .then(|| self.0.preconditions(&command, START.after(limits::DECISION_TTL)));
         let origin = state::RequestOrigin::default();
-        let proposal = Proposal { actor, at: START, request: None, preconditions, command, origin };
+        let proposal = Proposal { actor, at: START, uptime: None, request: None, preconditions, command, origin };
         let index = self.0.index() + 1;
         self.0.apply(&Entry { index, proposal }).reply.expect("command applies");
     }
@@ -95,7 +95,8 @@ impl Cluster {
     /// Returns the result of a check, `days` after the start: `pass`, `not-assessed` or the failing resources.
     fn observed_result(&self, check: &str, days: u64, observed: Observations) -> String {
         let authorizer = PolicyCache::default().authorizer(&self.0, None);
-        let assessment = compliance::assess(&gather(&self.0, &authorizer, observed, day(days)), &[]);
+        let assessment =
+            compliance::assess(&gather(&self.0, &authorizer, observed, types::Moment::start(day(days))), &[]);
         let result = assessment.result(check).expect("check exists");
         let resources: Vec<_> = result.violations.iter().map(|violation| violation.resource.as_str()).collect();
         let resources = resources.join(" ").replace("namespaces/default/", "");
@@ -238,7 +239,8 @@ fn bindings_and_rules_decide_the_access_checks() {
 fn operator_is_inactive_only_if_the_logs_cover_the_period() {
     let cluster = Cluster::new();
     let root = Target::Operator(operator("root"));
-    assert!(!targets(&cluster.0, day(90)).contains(&root) && targets(&cluster.0, day(91)).contains(&root));
+    let is_target = |days| targets(&cluster.0, types::Moment::start(day(days))).contains(&root);
+    assert!(!is_target(90) && is_target(91));
     let result = |days, history_start| {
         let searches = BTreeMap::from([(root.clone(), Search::NotFound)]);
         cluster.observed_result(

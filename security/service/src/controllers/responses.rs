@@ -11,7 +11,7 @@ use access::mesh::AgentEnforcement;
 use kernel::controllers::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use kernel::node::Node;
 use kernel::node::fence::FenceTerm;
-use kernel::node::unsealed::{UnsealedNode, effective_time};
+use kernel::node::unsealed::UnsealedNode;
 use state::rows::Response;
 use state::{Command, FindingId, ResponseCommand, State};
 use tokio::time::Instant;
@@ -38,12 +38,12 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>, enforcemen
 async fn start_and_expire(node: &Node, unsealed: &UnsealedNode) {
     let mut state = unsealed.state();
     while unsealed.is_leader() {
-        for command in state.responses_due(effective_time(&state)) {
+        for command in state.responses_due(state.now()) {
             // These commands can make other changes conflict. That must not keep an admin from turning enforcement off.
             let _turn = unsealed.revocation_gate.enter().await;
             let current = unsealed.state();
             let is_obsolete =
-                matches!(command, ResponseCommand::Start(id) if !current.needs_response(id, effective_time(&current)));
+                matches!(command, ResponseCommand::Start(id) if !current.needs_response(id, current.now()));
             if !is_obsolete && !propose(unsealed, command).await {
                 break;
             }

@@ -5,6 +5,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,15 +15,19 @@ use kernel::node::unsealed::UnsealedNode;
 use parking_lot::Mutex;
 use proto::member::v1::{FetchDetectorCheckpointRequest, FetchDetectorCheckpointResponse};
 use state::State;
-use types::{ClusterId, NodeId, Refusal};
+use types::{ClusterId, Millis, NodeId, Refusal, Time};
 
 /// The file's name in the data directory.
 pub(crate) const FILE: &str = "detector.checkpoint";
 /// The name while it is being written. It is fixed, so that crashes leave at most one such file.
 const TEMPORARY_FILE: &str = "detector.checkpoint.tmp";
-const MAGIC: &[u8; 8] = b"CHDETCK1";
-/// The magic, cluster ID, generation, log index, payload length, payload CRC and header CRC.
-const HEADER_BYTES: u64 = 8 + 16 + 8 + 8 + 8 + 4 + 4;
+/// The last file from before a step of the clocks, or a long downtime.
+const PREVIOUS_FILE: &str = "detector.checkpoint.previous";
+/// A larger difference of time is a step. What was learned that far in the future would hide new events.
+pub(crate) const STEP_MIN: Millis = Millis::from_hours(2);
+const MAGIC: &[u8; 8] = b"CHDETCK2";
+/// The magic, cluster ID, generation, log index, time, payload length, payload CRC and header CRC.
+const HEADER_BYTES: u64 = 8 + 16 + 8 + 8 + 8 + 8 + 4 + 4;
 /// Maximum size of the payload, before and after compression.
 const PAYLOAD_BYTES_MAX: u64 = 1 << 30;
 /// Maximum size of one peer response.
@@ -49,6 +54,8 @@ pub(crate) struct Header {
     pub(crate) origin: Origin,
     /// The last Raft entry that the writer had applied. It tells which of two checkpoints is newer.
     pub(crate) index: u64,
+    /// The latest time that the detector has run at.
+    pub(crate) latest: Time,
     length: u64,
     crc: u32,
 }
@@ -65,10 +72,12 @@ impl Header {
         let (cluster, rest) = file.strip_prefix(MAGIC)?.split_first_chunk::<16>()?;
         let (generation, rest) = rest.split_first_chunk::<8>()?;
         let (index, rest) = rest.split_first_chunk::<8>()?;
+        let (latest, rest) = rest.split_first_chunk::<8>()?;
         let (length, rest) = rest.split_first_chunk::<8>()?;
         let header = Self {
             origin: Origin { cluster: ClusterId(*cluster), generation: u64::from_be_bytes(*generation) },
             index: u64::from_be_bytes(*index),
+            latest: Time(u64::from_be_bytes(*latest)),
             length: u64::from_be_bytes(*length),
             crc: u32::from_be_bytes(*rest.first_chunk::<4>()?),
         };
@@ -78,7 +87,9 @@ impl Header {
     fn to_bytes(self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.extend(self.origin.cluster.0);
-        bytes.extend([self.origin.generation, self.index, self.length].into_iter().flat_map(u64::to_be_bytes));
+        bytes.extend(
+            [self.origin.generation, self.index, self.latest.0, self.length].into_iter().flat_map(u64::to_be_bytes),
+        );
         bytes.extend(self.crc.to_be_bytes());
         let crc = crc32fast::hash(&bytes);
         bytes.extend(crc.to_be_bytes());
@@ -87,9 +98,9 @@ impl Header {
 }
 
 /// Compresses a payload and adds the header.
-pub(crate) fn encode(origin: Origin, index: u64, payload: &[u8]) -> io::Result<Vec<u8>> {
+pub(crate) fn encode(origin: Origin, index: u64, latest: Time, payload: &[u8]) -> io::Result<Vec<u8>> {
     let compressed = zstd::encode_all(payload, COMPRESSION_LEVEL)?;
-    let header = Header { origin, index, length: compressed.len() as u64, crc: crc32fast::hash(&compressed) };
+    let header = Header { origin, index, latest, length: compressed.len() as u64, crc: crc32fast::hash(&compressed) };
     Ok([header.to_bytes(), compressed].concat())
 }
 
@@ -100,7 +111,7 @@ pub(crate) fn decode(origin: Origin, file: &[u8]) -> io::Result<Vec<u8>> {
     Ok(payload)
 }
 
-/// Replaces the file atomically. This blocks.
+/// Replaces the file atomically, and keeps the old one if there is a step between the two. This blocks.
 pub(crate) fn write(dir: &DataDir, file: &[u8]) -> io::Result<()> {
     let _guard = WRITING.lock();
     let temporary = dir.join(TEMPORARY_FILE);
@@ -110,8 +121,20 @@ pub(crate) fn write(dir: &DataDir, file: &[u8]) -> io::Result<()> {
         // The disk is probably full, and the node needs the space.
         let _ = fs::remove_file(&temporary);
     }
-    // The directory is not synced, because the previous file is also a valid checkpoint.
-    written.and_then(|()| fs::rename(&temporary, dir.join(FILE)))
+    written?;
+    let old = read_blocking(&dir.join(FILE), 0, HEADER_BYTES)?;
+    if let Some((old, new)) = Header::parse(&old).zip(Header::parse(file))
+        && old.latest.0.abs_diff(new.latest.0) > STEP_MIN.0
+    {
+        fs::rename(dir.join(FILE), dir.join(PREVIOUS_FILE))?;
+    }
+    // The directory is not synced, because the old file is also a valid checkpoint.
+    fs::rename(&temporary, dir.join(FILE))
+}
+
+/// Reads the file from before the last step. The result is empty if there is none. This blocks.
+pub(crate) fn read_previous(dir: &DataDir) -> io::Result<Vec<u8>> {
+    read_blocking(&dir.join(PREVIOUS_FILE), 0, HEADER_BYTES + PAYLOAD_BYTES_MAX)
 }
 
 /// Reads this node's file. The result is empty if there is none.
@@ -171,17 +194,18 @@ fn verify(origin: Origin, file: &[u8]) -> io::Result<&[u8]> {
 
 async fn read_range(dir: &Arc<DataDir>, offset: u64, length: u64) -> io::Result<Vec<u8>> {
     let path = dir.join(FILE);
-    let read = move || -> io::Result<Vec<u8>> {
-        let mut file = match File::open(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            file => file?,
-        };
-        file.seek(SeekFrom::Start(offset))?;
-        let mut data = Vec::new();
-        file.take(length).read_to_end(&mut data)?;
-        Ok(data)
+    tokio::task::spawn_blocking(move || read_blocking(&path, offset, length)).await?
+}
+
+fn read_blocking(path: &Path, offset: u64, length: u64) -> io::Result<Vec<u8>> {
+    let mut file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        file => file?,
     };
-    tokio::task::spawn_blocking(read).await?
+    file.seek(SeekFrom::Start(offset))?;
+    let mut data = Vec::new();
+    file.take(length).read_to_end(&mut data)?;
+    Ok(data)
 }
 
 async fn fetch_range(unsealed: &UnsealedNode, peer: NodeId, offset: u64, length: u64) -> io::Result<Vec<u8>> {
@@ -198,7 +222,7 @@ mod tests {
 
     #[test]
     fn damaged_and_foreign_files_are_rejected() {
-        let file = encode(ORIGIN, 7, b"baselines").expect("encodes");
+        let file = encode(ORIGIN, 7, Time(9), b"baselines").expect("encodes");
         assert_eq!(decode(ORIGIN, &file).expect("decodes"), b"baselines");
         assert!(decode(Origin { generation: 2, ..ORIGIN }, &file).is_err());
         assert!(decode(Origin { cluster: ClusterId([2; 16]), ..ORIGIN }, &file).is_err());
@@ -210,13 +234,25 @@ mod tests {
         }
     }
 
+    #[test]
+    fn last_file_from_before_a_step_is_kept() {
+        let temporary = tempfile::tempdir().expect("creates a temporary directory");
+        let dir = DataDir::open(&temporary.path().join("data")).expect("opens");
+        let at = |hour: u64| Time::EPOCH.after(Millis::from_hours(hour));
+        for (hour, kept) in [(10, None), (11, None), (900, Some(11)), (901, Some(11)), (12, Some(901))] {
+            write(&dir, &encode(ORIGIN, 7, at(hour), b"baselines").expect("encodes")).expect("writes");
+            let previous = Header::parse(&read_previous(&dir).expect("reads"));
+            assert_eq!(previous.map(|header| header.latest), kept.map(at), "hour {hour}");
+        }
+    }
+
     #[tokio::test]
     async fn file_is_replaced_and_served_in_chunks() {
         let temporary = tempfile::tempdir().expect("creates a temporary directory");
         let dir = Arc::new(DataDir::open(&temporary.path().join("data")).expect("opens"));
         assert!(read(&dir).await.expect("reads").is_empty());
         for index in [7, 8] {
-            write(&dir, &encode(ORIGIN, index, b"baselines").expect("encodes")).expect("writes");
+            write(&dir, &encode(ORIGIN, index, Time(9), b"baselines").expect("encodes")).expect("writes");
             assert_eq!(local_header(&dir).await.map(|header| header.index), Some(index));
         }
         write(&dir, &vec![0; CHUNK_BYTES as usize + 5]).expect("writes");

@@ -7,7 +7,7 @@ use proto::security::v1 as wire;
 use state::rows::Finding;
 use state::{FindingId, State};
 use types::detection::{COMPLIANCE_RULE, Verdict, WindowKind};
-use types::{Millis, Principal, Time};
+use types::{Millis, Moment, Principal, Time};
 
 /// How far back the metrics look.
 const PERIOD: Millis = Millis::from_days(30);
@@ -33,26 +33,29 @@ struct Sample<'a> {
 
 /// Returns a status that has only `incidents`, `drills` and `false_positives`. `denying` has the responses that have
 /// denied a call.
-pub(super) fn metrics(state: &State, denying: Option<&BTreeSet<FindingId>>, now: Time) -> wire::SecurityStatus {
-    let since = now.before(PERIOD);
+pub(super) fn metrics(state: &State, denying: Option<&BTreeSet<FindingId>>, now: Moment) -> wire::SecurityStatus {
+    let since = now.wall.before(PERIOD);
     // A failed compliance check is neither an attack nor a false alarm.
-    let recent = state.findings().filter(|(_, row)| row.created >= since && row.rule.as_str() != COMPLIANCE_RULE);
+    let recent = state.findings().filter(|(_, row)| row.rule.as_str() != COMPLIANCE_RULE);
+    let recent = recent.filter(|(_, row)| row.created.time(now) >= since);
     let samples = recent.map(|(id, finding)| {
-        let acted = finding.resolution.as_ref().map(|resolution| resolution.at);
+        let acted = finding.resolution.as_ref().map(|resolution| resolution.at.wall);
         let acted = acted.into_iter().chain(manual_containment(state, finding)).min();
         Sample {
             rule: finding.rule.as_str(),
             is_drill: finding.is_drill(),
             verdict: finding.resolution.as_ref().map(|resolution| resolution.verdict),
-            time_to_detect: finding.created.since(finding.first_event),
-            time_to_respond: state.response(*id).and_then(|row| row.effective).map(|at| at.since(finding.created)),
+            time_to_detect: finding.created.wall.since(finding.first_event),
+            time_to_respond: state.response(*id).and_then(|row| row.effective).map(|at| at.since(finding.created.wall)),
             has_denied: denying.is_some_and(|ids| ids.contains(id)),
-            time_to_act: acted.map(|at| at.since(finding.created)),
+            time_to_act: acted.map(|at| at.since(finding.created.wall)),
         }
     });
     let detected: BTreeSet<_> = state.findings().filter_map(|(_, row)| row.drill.as_ref()).collect();
     let missed = state.windows().filter(|(name, row)| {
-        row.value.kind == WindowKind::Drill && (since..=now).contains(&row.value.end) && !detected.contains(name)
+        row.value.kind == WindowKind::Drill
+            && (since..=now.wall).contains(&row.end().time(now))
+            && !detected.contains(name)
     });
     summarize(samples.collect(), missed.count() as u64)
 }
@@ -63,7 +66,7 @@ fn manual_containment(state: &State, finding: &Finding) -> Option<Time> {
     let is_related = |at: &Time| *at >= finding.first_event;
     match Principal::parse(&finding.subject)? {
         Principal::Operator(name) => state.operator(&name)?.revoked.filter(is_related),
-        Principal::Agent(name) => state.agent(&name)?.revoked.filter(is_related),
+        Principal::Agent(name) => state.agent(&name)?.revoked.map(|at| at.wall).filter(is_related),
         Principal::Workload(id) => {
             let namespace = state.path_prefixes().owner(&id)?;
             let rows = state.revocations(&namespace).filter(|(target, _)| target.covers(None, &id, None));

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use compliance::Check;
-use kernel::node::unsealed::{UnsealedNode, effective_time};
+use kernel::common::clock;
+use kernel::node::unsealed::UnsealedNode;
 use proto::security::v1 as wire;
 use state::State;
 use state::rows::CheckStatus;
@@ -29,7 +30,7 @@ pub(crate) fn build(state: &State, progress: Option<Progress>) -> wire::Security
         events_monitored: activity.and_then(|activity| activity.events),
         access_violations: activity.and_then(|activity| activity.violations),
         coverage: progress.as_ref().and_then(|progress| progress.coverage.clone()),
-        ..finding_metrics::metrics(state, denying, effective_time(state))
+        ..finding_metrics::metrics(state, denying, clock::now(state))
     }
 }
 

@@ -17,7 +17,6 @@ use daemon::rate_limit::RateLimiter;
 use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, StatusCode};
-use kernel::common::clock::ClockReading;
 use kernel::common::fair_semaphore::FairSemaphore;
 use kernel::http::ApiConnection;
 use kernel::http::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget};
@@ -129,7 +128,7 @@ struct NodeBackend {
 impl Backend for NodeBackend {
     fn cluster(&self) -> Result<ClusterInfo, Refusal> {
         let unsealed = self.node.accept_request(Action::RedeemLoginLink)?;
-        unsealed.lease.check(ClockReading::now())?;
+        unsealed.check_serving()?;
         let state = unsealed.state();
         let cluster = state.require_cluster()?;
         Ok(ClusterInfo { key_hash: ca::spki_hash(&cluster.spki), providers: login_options(&state) })

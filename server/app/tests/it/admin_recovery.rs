@@ -143,13 +143,6 @@ async fn passphrase_recovers_admin_and_failures_are_audited() {
         let wrong = wire::RecoverOperatorRequest { passphrase: wrong.to_vec(), ..base_request.clone() };
         recover(&cluster, 0, &wrong).await.expect_err("refuses");
     }
-    // A time reset needs the same proof. The clock is right, so there is nothing to reset.
-    for (passphrase, expected) in [(&b"wrong"[..], Reason::UnsealFailed), (PASSPHRASE, Reason::PreconditionFailed)] {
-        let request_id = chancery_client::api::request_id();
-        let request = wire::RecoverTimeRequest { passphrase: passphrase.to_vec(), request_id, ..Default::default() };
-        let status = cluster.local_seal_client(0).await.unary(request).await.expect_err("refuses");
-        assert_eq!(chancery_client::Error::from_status(&status).reason(), Some(expected));
-    }
     let correct = wire::RecoverOperatorRequest { passphrase: PASSPHRASE.to_vec(), ..base_request };
     recover(&cluster, 0, &correct).await.expect("recovers");
     let client = cluster.client().await;

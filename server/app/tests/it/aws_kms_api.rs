@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use state::AwsSession;
 use tonic::transport::Channel;
 use tower::ServiceExt as _;
-use types::{Millis, Reason};
+use types::{EarlierDeadline, Reason};
 
 use crate::support::json_client::{JsonClient, text};
 use crate::support::{Cluster, now};
@@ -150,7 +150,7 @@ async fn session_token_proves_nothing_without_its_secret() {
     let no_role = Aws::of(&cluster, &admin.enroll_operator("no-role").await).await;
     let (own, tag) = no_role.token.split_once('.').expect("has a tag");
     let own = decode_aws_session(own).expect("decodes");
-    let extended = encode_aws_session(&AwsSession { expires: own.expires.after(Millis(1)), ..own });
+    let extended = encode_aws_session(&AwsSession { expires: EarlierDeadline::NEVER, ..own });
     let unknown = "UnrecognizedClientException";
     for (token, error) in [(aws.token.clone(), "InvalidSignatureException"), (format!("{extended}.{tag}"), unknown)] {
         let access_key_id = aws_access_key_id(&token);

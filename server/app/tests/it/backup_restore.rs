@@ -171,7 +171,6 @@ pub(crate) fn restore_options(
         until: None,
         force: false,
         accepts_loss: false,
-        trusts_clock: false,
         pinned: vec![cluster_key],
         compromised: false,
         latest_generation: Generation::NONE,

@@ -85,7 +85,6 @@ pub(crate) fn recover_options(cluster: &Cluster, index: usize, identities: Vec<I
         force: true,
         accepts_loss: false,
         dry_run: false,
-        trusts_clock: false,
         compromised: false,
         latest_generation: Generation::NONE,
     }

@@ -144,18 +144,6 @@ async fn destruction_completes_once_despite_leader_crashes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn confirm_time_fails_without_pending_clock_jump() {
-    let cluster = Cluster::form(1).await;
-    let client = cluster.client().await;
-    let confirm = |to| cluster::ConfirmTimeRequest { to_time: to, ..Default::default() };
-    let missing = client.cluster().confirm_time(confirm(None)).await;
-    assert_eq!(reason(missing), Err(Some(Reason::InvalidArgument)));
-    let no_jump = client.cluster().confirm_time(confirm(Some(prost_types::Timestamp::default()))).await;
-    assert_eq!(reason(no_jump), Err(Some(Reason::PreconditionFailed)));
-    cluster.stop_all().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn closed_or_destroyed_namespace_is_unusable_everywhere() {
     let cluster = Cluster::form(3).await;
     let client = cluster.client().await;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crypto::recipients::{AgeDecryptError, abbreviate};
-use types::{Refusal, SpkiHash, Time};
+use types::{Refusal, SpkiHash};
 
 use super::ReplayReport;
 
@@ -85,14 +85,6 @@ pub enum BackupError {
          Nothing was changed"
     )]
     LogMissing,
-    /// This machine's clock is implausible.
-    #[error("this machine's clock reads {}, which is {reason}: cluster time would continue from this value", now.to_rfc3339())]
-    Clock {
-        /// The clock's current time.
-        now: Time,
-        /// How the clock is wrong.
-        reason: String,
-    },
     /// The settings are incomplete or inconsistent.
     #[error("{0}")]
     Settings(String),

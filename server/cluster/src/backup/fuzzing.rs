@@ -33,6 +33,7 @@ pub fn write_manifest(key: &P256Signer, recipient: &Recipient) -> Vec<u8> {
         log_sequence: 0,
         term: 1,
         state_time_ms: 1,
+        running_time_ms: None,
         created_time_ms: 2,
         node: 1,
         state_version: state::VERSION_NEWEST,

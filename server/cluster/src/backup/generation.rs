@@ -45,7 +45,6 @@ pub(crate) fn dry_run(state: &State) -> Result<State, BackupError> {
         quarantine: Some(QuarantineReason::NoLog),
         replayed_count: 0,
         audit_copies: Vec::new(),
-        trusted_clock: None,
         marker: None,
     };
     start_generation(state.clone(), params, state.time()).map(|new_generation| new_generation.state)

@@ -1,6 +1,6 @@
 //! Sorts the backups in a destination by what they are to one cluster.
 
-use types::{ClusterId, SpkiHash, Time};
+use types::{ClusterId, Moment, SpkiHash};
 
 use super::{StoredBackup, store};
 
@@ -26,7 +26,7 @@ pub(crate) struct Backup {
     pub(crate) position: (u64, u64),
     /// The last segment whose entries it has.
     pub(crate) log_sequence: u64,
-    pub(crate) created: Time,
+    pub(crate) created: Moment,
     pub(crate) signer: Option<SpkiHash>,
     /// Whether a leader wrote it. Otherwise an admin put it here.
     pub(crate) is_scheduled: bool,
@@ -48,7 +48,7 @@ impl Inventory {
                     bytes,
                     position: manifest.position(),
                     log_sequence: manifest.log_sequence,
-                    created: Time(manifest.created_time_ms),
+                    created: manifest.moment(),
                     signer: manifest.cluster_key_hash(),
                 }),
             }

@@ -3,7 +3,7 @@
 use crypto::recipients::{RECIPIENTS_MAX, Recipient};
 use serde::{Deserialize, Serialize};
 use state::State;
-use types::{ClusterId, NodeId, SpkiHash, Time, TrustDomain};
+use types::{ClusterId, Moment, NodeId, RunningTime, SpkiHash, Time, TrustDomain};
 
 /// The manifest of a backup. It is signed with the rest of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -24,8 +24,11 @@ pub struct Manifest {
     pub log_sequence: u64,
     /// The Raft term of the creating node at the time of the backup.
     pub term: u64,
-    /// Cluster time of the last entry, in milliseconds since the Unix epoch.
+    /// Wall time of the last entry, in milliseconds since the Unix epoch.
     pub state_time_ms: u64,
+    /// Running time of the last entry. Backups of 0.2.0 lack it, and continue from `state_time_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running_time_ms: Option<u64>,
     /// Creation time by the creating node's clock, in milliseconds since the Unix epoch.
     pub created_time_ms: u64,
     /// ID of the node that created the backup.
@@ -72,6 +75,7 @@ impl Manifest {
             log_sequence: state.protection().next_sequence().map_or(0, |next| next.saturating_sub(1)),
             term: origin.term,
             state_time_ms: state.time().0,
+            running_time_ms: Some(state.now().running.0),
             created_time_ms: origin.now.0,
             node: origin.node.0,
             state_version: state.version(),
@@ -112,6 +116,12 @@ impl Manifest {
     /// Returns the generation and the log index, by which backups are ordered whatever the clocks showed.
     pub(crate) const fn position(&self) -> (u64, u64) {
         (self.generation, self.index)
+    }
+
+    /// Returns the moment of the last entry, from which the backup's age is counted.
+    pub(crate) fn moment(&self) -> Moment {
+        let running = RunningTime(self.running_time_ms.unwrap_or(self.state_time_ms));
+        Moment { wall: Time(self.state_time_ms), running }
     }
 
     /// Returns the hash of the cluster key, which operators' credentials pin.

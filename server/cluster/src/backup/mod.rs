@@ -12,11 +12,10 @@
 //! what to delete.
 //!
 //! For a restore, `source` chooses the backup, `replay` applies the log, `comparison` lists what a surviving node and
-//! the destination each lack, `clock_check` checks the clock, `liveness` checks that the old cluster has stopped, and
-//! `generation` starts the next cluster generation. Nothing here needs a running node: `prepared_backup` takes a
-//! backup, and `lifecycle::restore` restores one. `copy` makes the restored state that of another cluster.
+//! the destination each lack, `liveness` checks that the old cluster has stopped, and `generation` starts the next
+//! cluster generation. Nothing here needs a running node: `prepared_backup` takes a backup, and `lifecycle::restore`
+//! restores one. `copy` makes the restored state that of another cluster.
 
-pub(crate) mod clock_check;
 pub(crate) mod comparison;
 pub(crate) mod copy;
 pub(crate) mod destination;

@@ -31,7 +31,7 @@ pub struct ReplayReport {
     pub backup: Option<PathBuf>,
     /// Number of entries that were applied.
     pub entries: u64,
-    /// Cluster time of the resulting state.
+    /// Wall time of the resulting state.
     pub as_of: Time,
     /// Number of keys in the resulting state.
     pub keys: u64,

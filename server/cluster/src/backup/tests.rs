@@ -154,6 +154,7 @@ impl TestCluster {
         let proposal = Proposal {
             actor,
             at: START,
+            uptime: None,
             request: None,
             preconditions,
             command,
@@ -311,10 +312,11 @@ fn rejects_invalid_manifest_length_before_allocating() {
 fn verify_detects_inconsistent_contents() {
     let cluster = TestCluster::new();
     type Change = fn(&mut BackupParts);
-    let cases: [(&str, Change); 9] = [
+    let cases: [(&str, Change); 10] = [
         ("generation", |parts| parts.manifest.generation += 1),
         ("index", |parts| parts.manifest.index += 1),
-        ("cluster time", |parts| parts.manifest.state_time_ms += 1),
+        ("time", |parts| parts.manifest.state_time_ms += 1),
+        ("time", |parts| parts.manifest.running_time_ms = Some(1)),
         ("number of keys", |parts| parts.manifest.keys += 1),
         ("audit records", |parts| drop(parts.leaves.pop())),
         ("audit records", |parts| parts.leaves[0].push(0)),
@@ -629,14 +631,12 @@ fn restore_options(cluster: &TestCluster, dir: &Path) -> RestoreOptions {
     let config = Config::resolve(settings).expect("resolves");
     let pinned = vec![ca::spki_hash(&cluster.signer.spki_der())];
     let identities = cluster.identities();
-    // The test cluster uses a fixed time, so skip the clock check.
     RestoreOptions {
         config,
         source: Some(backup),
         until: None,
         force: false,
         accepts_loss: false,
-        trusts_clock: true,
         identities,
         pinned,
         compromised: false,

@@ -108,7 +108,7 @@ fn check_manifest(inspected: &InspectedBackup, state: &State, roots: &[RootKey])
         ("generation", manifest.generation == row.generation.get()),
         ("cluster key", ca::spki_hash(&row.spki) == inspected.cluster_key_hash),
         ("index", manifest.index == state.index()),
-        ("cluster time", manifest.state_time_ms == state.time().0),
+        ("time", manifest.moment() == state.now()),
         ("version", manifest.state_version == state.version()),
         ("root keys", manifest.root_epochs == epochs),
         ("active root key", epochs == [state.root_epoch()]),

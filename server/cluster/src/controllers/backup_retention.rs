@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use config::BackupConfig;
 use kernel::node::destination_contents::{DestinationContents, Position};
 use state::State;
-use types::{Millis, SpkiHash, Time};
+use types::{Millis, SpkiHash};
 
 use crate::backup::BackupError;
 use crate::backup::destination::Destination;
@@ -76,22 +76,14 @@ impl Pruner {
 }
 
 /// Returns the rules of retention for the present state.
-pub(super) fn retention(config: &BackupConfig, state: &State, is_write_failing: bool) -> Retention {
-    let millis = |length: Duration| Millis(u64::try_from(length.as_millis()).unwrap_or(u64::MAX));
+pub(super) fn retention(config: &BackupConfig, state: &State) -> Retention {
     Retention {
-        period: millis(config.retention),
-        interval: millis(config.interval),
-        now: retention_time(state),
-        is_write_failing,
+        period: Millis::from_std(config.retention),
+        interval: Millis::from_std(config.interval),
+        now: state.now(),
         head: state.protection().head.map_or(0, |head| head.sequence),
         first_own_sequence: state.log_history().first_own_sequence,
     }
-}
-
-/// Returns the backups with dates that can be compared with [`Retention::now`].
-pub(super) fn without_jumps(state: &State, backups: &[Backup]) -> Vec<Backup> {
-    let redate = |backup: &Backup| Backup { created: state.without_recent_jumps(backup.created), ..backup.clone() };
-    backups.iter().map(redate).collect()
 }
 
 /// Returns what receipts need to know about the destination.
@@ -110,9 +102,7 @@ pub(super) fn contents(
     if [&inventory.ahead, &inventory.invalid, &inventory.unreadable].iter().any(|names| !names.is_empty()) {
         held.push(FIRST_POSITION..=LAST_POSITION);
     }
-    let lag = state.time().since(retention_time(state));
-    let deadlines = plan.deadlines.iter().map(|(position, deadline)| (*position, deadline.after(lag))).collect();
-    DestinationContents { deadlines, log_start, held, is_failing }
+    DestinationContents { deadlines: plan.deadlines.clone(), log_start, held, is_failing }
 }
 
 /// Describes the objects that retention leaves to an admin.
@@ -150,11 +140,6 @@ pub(super) fn list_names(names: &[String]) -> String {
         listed.push(format!("and {} more", names.len() - NAMES_MAX));
     }
     listed.join(", ")
-}
-
-/// Returns the time by which backups age. No jump of cluster time moves it, because an admin may confirm a wrong one.
-fn retention_time(state: &State) -> Time {
-    state.without_recent_jumps(state.time())
 }
 
 fn delete_backups(

@@ -15,7 +15,7 @@ use kernel::node::unsealed::UnsealedNode;
 use parking_lot::Mutex;
 use proto::member::v1::BackupCheck;
 use state::State;
-use types::{Action, Principal, Reason, Refusal, Time};
+use types::{Action, Moment, Principal, Reason, Refusal};
 
 use super::backup_retention::{self, Pruner, list_names};
 use super::protected_index::DestinationVerified;
@@ -35,8 +35,6 @@ use crate::status::LastBackupCheck;
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// How often to read it otherwise, and the shortest time between two attempts at a backup.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// How far the clocks of two working nodes can differ.
-const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(60);
 /// How often to compare the end of the log with the state. A busy leader moves both in between.
 const LOG_END_ATTEMPTS_MAX: usize = 5;
 
@@ -79,10 +77,10 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
         pruner: Arc::default(),
         last_attempt: None,
     };
-    // A change of any of these starts a pass. A reset of cluster time can leave the newest backup in the future.
+    // A change of any of these starts a pass.
     let conditions = || {
         let is_failing = unsealed.protection.destination_status().failure.is_some();
-        (unsealed.state().time_epoch(), is_leading(&unsealed), is_failing)
+        (is_leading(&unsealed), is_failing)
     };
     let work = async {
         super::wait_for_admission(&unsealed).await;
@@ -115,7 +113,7 @@ pub(super) async fn back_up(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> R
     let outcome = match result {
         Ok((name, manifest, written)) => {
             metrics.backups.inc();
-            node.metrics.health.set_last_backup(Some(Time(manifest.created_time_ms)));
+            node.metrics.health.set_last_backup(Some(manifest.moment().wall));
             unsealed.local::<Backups>().written.notify_one();
             tracing::info!(name, bytes = written.bytes, "backup written");
             // Erasure receipts read the generation and the index.
@@ -162,18 +160,21 @@ impl Schedule {
         let inventory = Inventory::new(listed, cluster, (state.generation().get(), state.index()));
         let is_destination_failing = unsealed.protection.destination_status().failure.is_some();
         let has_failed = backups.failure.lock().is_some();
-        let retention = backup_retention::retention(&node.config.backup, &state, is_destination_failing || has_failed);
+        let retention = backup_retention::retention(&node.config.backup, &state);
         let first_own_sequence = retention.first_own_sequence;
         let own = inventory.backups.iter().filter(|backup| !backup.is_abandoned(first_own_sequence));
         let own: Vec<Backup> = own.cloned().collect();
-        let remaining = self.time_until_backup(&own);
+        let newest = newest_scheduled(&own, retention.now);
+        node.metrics.health.set_last_backup(newest.map(|created| created.time(retention.now)));
+        let due = newest.map(|created| created.at_most(retention.interval));
+        let remaining = due.map_or(Duration::ZERO, |due| due.remaining(retention.now).to_std());
 
         let verdict = match expected {
             Some(expected) => self.verify(&store, own, expected).await?,
             None => Verdict::default(),
         };
         let verified = verdict.intact.as_ref().map(|backup| backup.name.as_str());
-        let plan = Arc::new(retention.plan(&backup_retention::without_jumps(&state, &inventory.backups), verified));
+        let plan = Arc::new(retention.plan(&inventory.backups, verified));
         let pruner = Arc::clone(&self.pruner);
         let task_store = Arc::clone(&store);
         let task_plan = Arc::clone(&plan);
@@ -225,15 +226,6 @@ impl Schedule {
         }
         report(self);
         Ok(if has_deleted { Duration::from_secs(1) } else { pause })
-    }
-
-    /// Returns the time until a scheduled backup is due, and sets the metric of the last one.
-    fn time_until_backup(&self, own: &[Backup]) -> Duration {
-        let now = self.unsealed.now();
-        let mut times = own.iter().rev().filter(|backup| backup.is_scheduled).map(|backup| backup.created);
-        let newest = times.clone().next();
-        self.node.metrics.health.set_last_backup(times.find(|at| at.since(now).to_std() < CLOCK_DIFFERENCE_MAX));
-        time_until_due(newest, self.node.config.backup.interval, now)
     }
 
     async fn verify(&self, store: &Arc<Store>, own: Vec<Backup>, expected: Expected) -> Result<Verdict, BackupError> {
@@ -340,9 +332,9 @@ async fn create_backup(
     task.await.map_err(|error| internal(&error))?
 }
 
-/// Returns the time until a backup is due. One is due at once if the newest is dated further in the future than clocks
-/// differ, because a clock was wrong.
-fn time_until_due(newest: Option<Time>, interval: Duration, now: Time) -> Duration {
-    let plausible = newest.filter(|newest| newest.since(now).to_std() < interval.min(CLOCK_DIFFERENCE_MAX));
-    plausible.map_or(Duration::ZERO, |newest| interval.saturating_sub(now.since(newest).to_std()))
+/// Returns the moment of the latest scheduled backup. Running time never goes back, so a manifest that is ahead of it
+/// is ignored.
+fn newest_scheduled(own: &[Backup], now: Moment) -> Option<Moment> {
+    let newest = own.iter().rfind(|backup| backup.is_scheduled && backup.created.running <= now.running);
+    newest.map(|backup| backup.created)
 }

@@ -86,13 +86,13 @@ async fn renew_issuer(
     issuer: CertificateIssuer,
 ) -> Result<CompromiseCommand, Refusal> {
     let keyring = Arc::clone(&unsealed.keyring);
-    let now = unsealed.signing_time()?;
+    let now = unsealed.checked_time()?;
     let build = move || {
         let key_type = issuer.versions.last_key_value().map(|(_, version)| version.key.key_type).unwrap_or_default();
         let key = IssuerKey::generate(key_type).map_err(internal)?;
         let root_ttl = issuer.active().and_then(|(_, version)| {
             let root = version.chain.as_ref().filter(|chain| chain.certificates().len() == 1)?;
-            Some(root.not_after().since(version.created).clamp(ISSUER_ROOT_TTL_MIN, ISSUER_ROOT_TTL_MAX))
+            Some(root.not_after().since(version.created.wall).clamp(ISSUER_ROOT_TTL_MIN, ISSUER_ROOT_TTL_MAX))
         });
         let path_length = issuer.path_length();
         let serial = ca::Serial::from_random(crypto::entropy::array());

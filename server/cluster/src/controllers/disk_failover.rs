@@ -34,7 +34,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
         let is_missing = !is_configured && unsealed.state().has_destination();
         if unsealed.hung_disks.check().is_err() {
             transfer(&node, &unsealed, "a disk of this node is hung", |_| true).await;
-        } else if unsealed.check_clock().is_err() {
+        } else if unsealed.checked_time().is_err() {
             transfer(&node, &unsealed, "this node's clock differs from most others", |_| true).await;
         } else if is_missing
             || (is_failing && last_transfer.is_none_or(|last| last.elapsed() >= DESTINATION_TRANSFER_INTERVAL))

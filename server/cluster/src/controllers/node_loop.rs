@@ -76,7 +76,7 @@ async fn reconcile_loop(node: &Arc<Node>, unsealed: &UnsealedNode, mut members: 
             // The supervisor stops the node with an error.
             OwnLog::RolledBack => return,
         }
-        steps.clock_skew.reconcile(node, unsealed).await;
+        steps.clock_skew.reconcile(node, unsealed);
     }
 }
 

@@ -1,9 +1,10 @@
 //! Reports this node's clock, audit log head, addresses and sites to the cluster.
 
-use kernel::common::clock;
+use std::time::Instant;
+
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
-use state::{AuditCommand, ClockSample, Command, NodeChange, NodeCommand};
+use state::{AuditCommand, Command, NodeChange, NodeCommand};
 use types::limits;
 
 use crate::status::build_node_report;
@@ -11,18 +12,15 @@ use crate::status::build_node_report;
 /// The step of the node loop that sends reports.
 #[derive(Default)]
 pub(super) struct NodeReporter {
-    /// The clocks in the last committed report.
-    last_report: Option<ClockSample>,
+    /// When the last committed report was sent.
+    last_report: Option<Instant>,
 }
 
 impl NodeReporter {
     /// Once a second, commits a node report with this node's clock and the head of its audit log.
     pub(super) async fn reconcile(&mut self, node: &Node, unsealed: &UnsealedNode) {
-        if let Some(last) = self.last_report {
-            unsealed.compare_clock(last);
-            if clock::sample().boot.0.saturating_sub(last.boot.0) < limits::NODE_REPORT_INTERVAL.0 {
-                return;
-            }
+        if self.last_report.is_some_and(|last| last.elapsed() < limits::NODE_REPORT_INTERVAL.to_std()) {
+            return;
         }
         // A report says that its head covers the calls so far, so there is none while a deferred sync is stuck.
         if unsealed.audit.sync_lag() > limits::NODE_REPORT_INTERVAL.to_std() {
@@ -41,7 +39,8 @@ impl NodeReporter {
         if let Err(refusal) = unsealed.record_placement().await {
             tracing::debug!(%refusal, "failed to record this node's sites");
         }
-        let (report, sent) = build_node_report(node, unsealed);
+        let sent = Instant::now();
+        let report = build_node_report(node, unsealed);
         match unsealed.propose_own(Command::Node(NodeCommand::Report(report))).await {
             Ok(_) => self.last_report = Some(sent),
             Err(refusal) => tracing::debug!(%refusal, "failed to commit the audit log head"),

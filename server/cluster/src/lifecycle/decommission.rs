@@ -43,7 +43,7 @@ pub async fn retire(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Result<u6
     node.local::<PhaseControl>().retired.store(true, Ordering::Relaxed);
     unsealed.suspend_lease().await;
     let synced = unsealed.sync_audit().await;
-    let (report, _) = build_node_report(node, unsealed);
+    let report = build_node_report(node, unsealed);
     let size = report.audit_size;
     let reported = synced.and(unsealed.propose_own(Command::Node(NodeCommand::Report(report))).await);
     if let Err(refusal) = node.app.flush_activity(unsealed).await {

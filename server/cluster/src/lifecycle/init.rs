@@ -76,7 +76,7 @@ pub(crate) async fn init_cluster(node: &Arc<Node>, mut request: InitRequest) -> 
     let unsealed = start_first_node(node, params.clone(), root).await.map_err(log_internal)??;
     let state = unsealed.state();
     let row = state.cluster().ok_or_else(|| Refusal::new(Reason::Internal, "the cluster was not initialized"))?;
-    let expires = state.operator(&params.operator).map_or(Time::NEVER, |row| row.expires);
+    let expires = state.operator(&params.operator).map_or(Time::NEVER, |row| row.expires.time(state.now()));
     let response = InitResponse {
         cluster_id: cluster.to_hex(),
         cluster_key_hash: ca::spki_hash(&row.spki).to_hex(),

@@ -1,4 +1,4 @@
-//! What the holder of a seal can do without an admin: enroll a new admin, and reset cluster time (docs/spec/seal.md).
+//! Lets the holder of a seal enroll a new admin (docs/spec/seal.md).
 //!
 //! The caller connects to this node's local socket and supplies the secret for one of its seals. As in unsealing, the
 //! secret decrypts a slot of `seal.json`, and the result is compared with the active root key. The secret is not
@@ -11,17 +11,16 @@ use std::time::{Duration, Instant};
 use audit::{Detail, Event, Outcome, Text};
 use crypto::SecretBytes;
 use kernel::common::errors::log_internal;
-use kernel::common::resource_name;
+use kernel::common::{clock, resource_name};
 use kernel::node::Node;
-use kernel::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, effective_time, no_leader};
+use kernel::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
 use kernel::wire::principals;
 use prost::Message as _;
-use proto::cluster::v1::{RecoverOperatorRequest, RecoverOperatorResponse, RecoverTimeRequest, ResetTimeResponse};
-use state::{ClusterCommand, Command, IdempotencyKey, OperatorCommand, SealProof};
+use proto::cluster::v1::{RecoverOperatorRequest, RecoverOperatorResponse};
+use state::{Command, IdempotencyKey, OperatorCommand, SealProof};
 use types::{Action, OperatorName, Principal, Reason, Refusal, RequestId, ResourceKind, SpkiHash, Time};
 
-use crate::seal::{SealContext, SealCredential, SealError, SealRecord, SealStore, UnsealedRoots};
-use crate::{clock_reports, seal};
+use crate::seal::{self, SealContext, SealCredential, SealError, SealRecord, SealStore, UnsealedRoots};
 
 /// Delay after a failed attempt, to slow down guessing.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
@@ -38,56 +37,15 @@ pub(crate) async fn recover(
     mut request: RecoverOperatorRequest,
 ) -> Result<RecoverOperatorResponse, Refusal> {
     let secret = SealSecret::take(&mut request.passphrase, &mut request.shares);
-    let unsealed = accept_request(node, Action::RecoverOperator)?;
-    let result = execute(node, &unsealed, &request, secret).await;
-    finish(&unsealed, Action::RecoverOperator, &format!("operators/{}", request.operator_id), result).await
-}
-
-/// Resets cluster time to the nodes' clocks, given the secret for one of this node's seals. The caller must run only
-/// one such call at a time.
-///
-/// # Errors
-/// Fails like [`recover`].
-pub(crate) async fn recover_time(
-    node: &Arc<Node>,
-    mut request: RecoverTimeRequest,
-) -> Result<ResetTimeResponse, Refusal> {
-    let secret = SealSecret::take(&mut request.passphrase, &mut request.shares);
-    let unsealed = accept_request(node, Action::RecoverTime)?;
-    let result = async {
-        let key = idempotency_key(Action::RecoverTime, &request.request_id, &[])?;
-        let root_epoch = unsealed.fresh_state().await?.root_epoch();
-        let seal_proof = verify_seal_secret(node, &unsealed, root_epoch, secret).await?;
-        clock_reports::check_current(&unsealed.state())?;
-        if !request.force {
-            unsealed.state().check_reset_is_plausible()?;
-        }
-        commit(&unsealed, &Command::Cluster(ClusterCommand::RecoverTime(seal_proof)), key).await?;
-        Ok(ResetTimeResponse { cluster_time: kernel::wire::time::timestamp(unsealed.state().time()) })
-    };
-    let result = result.await;
-    finish(&unsealed, Action::RecoverTime, "cluster", result).await
-}
-
-fn accept_request(node: &Node, action: Action) -> Result<Arc<UnsealedNode>, Refusal> {
-    node.accept_request(action).map_err(|refusal| match refusal.reason {
+    let unsealed = node.accept_request(Action::RecoverOperator).map_err(|refusal| match refusal.reason {
         Reason::Sealed => Refusal::new(Reason::Sealed, "this node is sealed: run `chancery seal unseal` first"),
         _ => refusal,
-    })
-}
-
-/// Audits a failure that has no record yet, and delays the answer to a wrong secret.
-async fn finish<T>(
-    unsealed: &UnsealedNode,
-    action: Action,
-    resource: &str,
-    result: Result<T, RecoveryError>,
-) -> Result<T, Refusal> {
-    match result {
+    })?;
+    match execute(node, &unsealed, &request, secret).await {
         Ok(response) => Ok(response),
         Err(RecoveryError::Audited(refusal)) => Err(refusal),
         Err(RecoveryError::Unaudited(refusal)) => {
-            record_failure(unsealed, action, resource, &refusal).await?;
+            record_failure(&unsealed, &request.operator_id, &refusal).await?;
             if refusal.reason == Reason::UnsealFailed {
                 tracing::warn!(%refusal, "recovery failed: the supplied secret matches no seal");
                 tokio::time::sleep(FAILURE_DELAY).await;
@@ -95,14 +53,6 @@ async fn finish<T>(
             Err(refusal)
         }
     }
-}
-
-/// Proposes the command, and waits until this node has applied it.
-async fn commit(unsealed: &UnsealedNode, command: &Command, key: IdempotencyKey) -> Result<(), RecoveryError> {
-    let applied = propose(unsealed, command, key).await?;
-    applied.reply.map_err(RecoveryError::Audited)?;
-    unsealed.raft.await_applied(applied.index, types::limits::CALL_TIMEOUT.to_std()).await.map_err(log_internal)?;
-    Ok(())
 }
 
 /// The reason why a recovery failed.
@@ -133,7 +83,9 @@ async fn execute(
     let (spki, expires) = parse_enrollment(&state, request)?;
     let command =
         Command::Operator(OperatorCommand::Recover { name: name.clone(), spki, expires, seal_proof, root_epoch });
-    commit(unsealed, &command, key).await?;
+    let applied = propose(unsealed, &command, key).await?;
+    applied.reply.map_err(RecoveryError::Audited)?;
+    unsealed.raft.await_applied(applied.index, types::limits::CALL_TIMEOUT.to_std()).await.map_err(log_internal)?;
     build_response(&unsealed.state(), &name).map_err(RecoveryError::Audited)
 }
 
@@ -243,7 +195,7 @@ fn parse_enrollment(state: &StateView, request: &RecoverOperatorRequest) -> Resu
         return Err(Refusal::invalid("`spki` must be the DER SubjectPublicKeyInfo of an ECDSA P-256 key"));
     }
     let ttl = principals::parse_enrollment_ttl(request.ttl.as_ref())?;
-    Ok((ca::spki_hash(&request.spki), effective_time(state).after(ttl)))
+    Ok((ca::spki_hash(&request.spki), clock::now(state).wall.after(ttl)))
 }
 
 /// Builds the idempotency key. The hash excludes the secret, so a retry with different shares is the same request, and
@@ -251,13 +203,10 @@ fn parse_enrollment(state: &StateView, request: &RecoverOperatorRequest) -> Resu
 fn request_key(request: &RecoverOperatorRequest) -> Result<IdempotencyKey, Refusal> {
     let RecoverOperatorRequest { operator_id, spki, ttl, passphrase: _, shares: _, request_id: _ } = request.clone();
     let without_secrets = RecoverOperatorRequest { operator_id, spki, ttl, ..RecoverOperatorRequest::default() };
-    idempotency_key(Action::RecoverOperator, &request.request_id, &without_secrets.encode_to_vec())
-}
-
-fn idempotency_key(action: Action, request_id: &str, request: &[u8]) -> Result<IdempotencyKey, Refusal> {
+    let request_id = &request.request_id;
     let id = RequestId::parse(request_id)
         .ok_or_else(|| Refusal::invalid(format!("`{request_id}` is not a valid request ID: use a version 7 UUID")))?;
-    let body = [action.as_str().as_bytes(), &[0], request].concat();
+    let body = [Action::RecoverOperator.as_str().as_bytes(), &[0], &without_secrets.encode_to_vec()].concat();
     Ok(IdempotencyKey { id, body_hash: crypto::hash::sha256(&body) })
 }
 
@@ -287,14 +236,9 @@ fn build_response(state: &StateView, name: &OperatorName) -> Result<RecoverOpera
 
 /// Writes the audit record for a failed attempt. The actor is the local admin, because socket access is all that the
 /// caller is known to have.
-async fn record_failure(
-    unsealed: &UnsealedNode,
-    action: Action,
-    resource: &str,
-    refusal: &Refusal,
-) -> Result<(), Refusal> {
-    let mut event = Event::allowed(unsealed.now(), Principal::LocalAdmin, action);
-    event.resource = Text::sanitize(resource);
+async fn record_failure(unsealed: &UnsealedNode, operator_id: &str, refusal: &Refusal) -> Result<(), Refusal> {
+    let mut event = Event::allowed(unsealed.now(), Principal::LocalAdmin, Action::RecoverOperator);
+    event.resource = Text::sanitize(&format!("operators/{operator_id}"));
     event.outcome = match refusal.reason {
         Reason::UnsealFailed => Outcome::Deny(refusal.reason),
         reason => kernel::pipeline::audit_scope::outcome(reason),

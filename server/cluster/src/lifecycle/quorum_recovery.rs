@@ -38,7 +38,7 @@ use crate::backup::generation::{NewGeneration, start_generation};
 use crate::backup::log_store::LogStore;
 use crate::backup::replay::{Replay, ReplayOptions, Takeover, TakeoverOptions};
 use crate::backup::source::{LoadedBackup, Source};
-use crate::backup::{BackupError, QuarantineReason, RejectedObject, ReplayReport, clock_check, comparison, liveness};
+use crate::backup::{BackupError, QuarantineReason, RejectedObject, ReplayReport, comparison, liveness};
 use crate::lifecycle::operator_recovery;
 use crate::lifecycle::operator_recovery::SealSecret;
 use crate::peers::dial;
@@ -73,8 +73,6 @@ pub struct RecoverOptions {
     pub accepts_loss: bool,
     /// Only reports what the recovery would do.
     pub dry_run: bool,
-    /// The operator confirms that the clock is right, although it is far from the cluster time.
-    pub trusts_clock: bool,
     /// Whether the lost nodes may be compromised. If so, their CA keys are marked as compromised (tainted).
     pub compromised: bool,
     /// The latest cluster generation known to have existed, if it is later than the one in this node's state.
@@ -151,9 +149,6 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     if !options.force && !options.dry_run {
         liveness::check_no_node_responds(&state, [&node.info.api_address])?;
     }
-    if !options.trusts_clock {
-        clock_check::check_clock(clock::wall(), state.time())?;
-    }
     // The destination's state can be of an earlier generation than the node's.
     options.latest_generation = options.latest_generation.max(state.generation());
     let pinned: Vec<SpkiHash> =
@@ -179,7 +174,6 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
         quarantine: report.quarantine,
         replayed_count: report.entries,
         audit_copies: stored_node_heads(data_dir, membership.node(), &options.config)?,
-        trusted_clock: options.trusts_clock.then(clock::wall),
         marker: takeover.marker,
     };
     let generation = start_generation(replay.state, params, clock::wall())?;

@@ -34,7 +34,7 @@ use crate::backup::generation::{NewGeneration, start_generation};
 use crate::backup::log_store::LogStore;
 use crate::backup::replay::{Replay, ReplayOptions, Takeover, TakeoverOptions};
 use crate::backup::source::{LoadedBackup, Source};
-use crate::backup::{BackupError, ReplayReport, VerifiedBackup, clock_check, liveness};
+use crate::backup::{BackupError, ReplayReport, VerifiedBackup, liveness};
 use crate::seal::{AwsKmsSeal, NewSeal, SealContext};
 use crate::storage_cipher::StorageCipher;
 use crate::{seal, trust_document};
@@ -55,8 +55,6 @@ pub struct RestoreOptions {
     pub force: bool,
     /// Takes over the configured destination even if that has changes which the restored state lacks.
     pub accepts_loss: bool,
-    /// Skips the plausibility check of this machine's clock.
-    pub trusts_clock: bool,
     /// Hashes of the cluster's keys, newest last, of which one must have signed the backup. If empty, any signer is
     /// accepted. A key from after the backup starts a compromise recovery.
     pub pinned: Vec<SpkiHash>,
@@ -203,9 +201,6 @@ pub(crate) fn restore_into(
             replay.state.time().to_rfc3339()
         )));
     }
-    if !options.trusts_clock {
-        clock_check::check_clock(clock::wall(), replay.state.time())?;
-    }
     on_step(Step::Verified)?;
 
     // Write the seal first: an unreachable HSM or KMS must fail the restore before the claim stops the old cluster.
@@ -237,7 +232,6 @@ pub(crate) fn restore_into(
         quarantine: report.quarantine,
         replayed_count: report.entries,
         audit_copies: Vec::new(),
-        trusted_clock: options.trusts_clock.then(clock::wall),
         marker,
     };
     let new_generation = start_generation(replay.state, params, clock::wall())?;
@@ -263,7 +257,7 @@ pub(crate) fn restore_into(
         quarantined: state.quarantines().count() as u64,
         review: state.pending_review(),
         replay: report,
-        has_admin: state.has_admin(state.time()),
+        has_admin: state.has_admin(state.now()),
         shares,
         copy,
     })

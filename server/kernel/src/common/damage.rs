@@ -40,7 +40,7 @@ impl Damage {
     /// What to do about any damage.
     pub const REPAIR: &'static str = "replace the node with `chancery cluster replace`, or if no node is intact, move \
                                       its data directory aside and run `chancery backup restore` \
-                                      (docs/runbooks/README.md#chancerynodedamaged)";
+                                      (docs/runbooks/README.md#node-damaged)";
 
     /// Describes a `problem` with `paths`, which are relative to the data directory.
     #[must_use]

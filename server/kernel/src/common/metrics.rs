@@ -35,7 +35,7 @@ pub struct Metrics {
     pub audit_records: Gauge,
     /// 1 while the setting `deferred_audit_sync` is on.
     pub audit_sync_deferred: Gauge,
-    /// Seconds by which the node's clock is ahead of the cluster's median clock.
+    /// Seconds by which the node's clock is ahead of the cluster's wall time.
     clock_skew: Gauge<f64, AtomicU64>,
     /// Nodes, including this one, whose latest state hash equals ours at the same index.
     pub state_hash_matching: Gauge,
@@ -75,7 +75,7 @@ impl Metrics {
             request_seconds.clone(),
         );
         let clock_skew = Gauge::default();
-        let help = "Offset of this node's clock from the cluster's median clock; negative if behind";
+        let help = "Offset of this node's clock from the cluster's wall time; negative if behind";
         registry.register_with_unit("clock_skew", help, Unit::Seconds, clock_skew.clone());
         Self {
             request_seconds,

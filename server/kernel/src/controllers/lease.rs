@@ -28,8 +28,6 @@ impl LeaseRenewal {
     /// Renews the lease when renewal is due. The leader grants its own lease.
     pub async fn reconcile(&mut self, unsealed: &UnsealedNode) {
         let now = ClockReading::now();
-        // A step of the wall clock ends the lease, so the node cannot serve between the step and this check.
-        unsealed.lease.set_clock_error(unsealed.check_clock().err());
         // No response may be sent without an audit record, so let a node with a working disk serve instead.
         if unsealed.audit.is_out_of_space() || unsealed.hung_disks.check().is_err() {
             unsealed.lease.clear();

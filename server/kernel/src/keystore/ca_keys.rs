@@ -20,8 +20,8 @@ use crate::common::data_dir::{DataDir, DataDirError};
 use crate::keystore::root_key::Root;
 
 const FILE: &str = "authority.sealed";
-/// Maximum number of stored keys. Exceeds the keys of all authorities that one node can have in the bundle at once.
-const KEYS_MAX: usize = 16;
+/// The number of unneeded keys at which they are deleted.
+const UNNEEDED_KEYS_MAX: usize = 12;
 
 /// The private keys of this node's authorities.
 pub struct CaKeyStore {
@@ -45,9 +45,6 @@ pub enum CaKeyStoreError {
     /// The keys cannot be encoded or encrypted.
     #[error("cannot encrypt this node's authority keys: {0}")]
     Encrypt(String),
-    /// The store already holds the maximum number of keys.
-    #[error("this node already has the maximum of {KEYS_MAX} authority keys")]
-    Full,
     /// The file cannot be read or written.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
@@ -143,11 +140,11 @@ impl CaKeyStore {
     /// Adds the keys of a new authority. They are written to disk first, because a published authority without its keys
     /// could never sign.
     ///
-    /// Keys for which `is_needed` returns false are dropped only when the store is full. Dropping them earlier is
+    /// Keys for which `is_needed` returns false are dropped only once there are many. Dropping them at once is
     /// unsafe, because a proposal that appeared to fail may still be committed.
     ///
     /// # Errors
-    /// Fails if the store is full or the file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn add(
         &self,
         data_dir: &DataDir,
@@ -156,11 +153,8 @@ impl CaKeyStore {
     ) -> Result<(), CaKeyStoreError> {
         let mut keys = self.keys.write();
         let mut updated = keys.clone();
-        if updated.len() + new.len() > KEYS_MAX {
+        if updated.keys().filter(|key| !is_needed(key)).count() >= UNNEEDED_KEYS_MAX {
             updated.retain(|key, _| is_needed(key));
-        }
-        if updated.len() + new.len() > KEYS_MAX {
-            return Err(CaKeyStoreError::Full);
         }
         updated.extend(new.map(|signer| (ca::spki_hash(&signer.spki_der()), Arc::new(signer))));
         write_key_file(data_dir, &updated, &self.wrapping_key.read().1, &self.aad)?;
@@ -234,11 +228,11 @@ mod tests {
         assert!(again.signer(&id).is_some());
         assert!(key_store([8; 32], 1).expect("opens").signer(&id).is_none());
         assert!(key_store([7; 32], 2).expect("opens").signer(&id).is_none());
-        for _ in 1..KEYS_MAX / 2 {
+        for _ in 1..UNNEEDED_KEYS_MAX / 2 {
             add(&again, &data_dir, |_| false).expect("add should succeed");
         }
         assert!(again.signer(&id).is_some());
-        assert!(matches!(add(&again, &data_dir, |_| true), Err(CaKeyStoreError::Full)));
+        add(&again, &data_dir, |_| true).expect("needed keys have no limit");
         add(&again, &data_dir, |key| *key == id).expect("drops unneeded keys");
         let last = key_store([7; 32], 1).expect("opens");
         assert!(last.signer(&id).is_some());

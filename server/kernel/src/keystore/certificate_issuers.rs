@@ -112,7 +112,7 @@ pub fn load(keyring: &Keyring, state: &State, key: &CertificateIssuerKey) -> Res
     Ok(IssuerKey::from_authenticated(key.key_type, pkcs8.map_err(log_internal)?, key.spki.clone()))
 }
 
-/// Signs a certificate with the active version of the profile's issuer. A stored one must not leave this node until
+/// Signs a certificate with the signing version of the profile's issuer. A stored one must not leave this node until
 /// `apply` has added it to the inventory.
 ///
 /// # Errors
@@ -174,7 +174,7 @@ fn unstored_serial(
     Serial::from_bytes(&bytes).ok_or_else(|| internal("a serial number has 20 bytes"))
 }
 
-/// Checks the names, finds the active issuer version, and calls `sign`, which returns the validity period and the DER.
+/// Checks the names, finds the issuer version, and calls `sign`, which returns the validity period and the DER.
 fn build_certificate(
     keyring: Option<&Keyring>,
     state: &State,
@@ -197,7 +197,7 @@ fn build_certificate(
         Refusal::new(Reason::PreconditionFailed, message)
     };
     let issuer = state.certificate_issuer(&rules.issuer).ok_or_else(inactive)?;
-    let (number, version) = issuer.active().ok_or_else(inactive)?;
+    let (number, version) = state.signing_version(&rules.issuer).ok_or_else(inactive)?;
     let urls = issuer.settings.url.as_deref().map(|base| IssuerUrls::new(base, rules.issuer.as_str(), number));
     let mut serial = Serial::from_random(crypto::entropy::array());
     if let Some(keyring) = keyring.filter(|_| !is_stored) {

@@ -21,8 +21,9 @@ pub fn signing_nodes(unsealed: &UnsealedNode) -> Vec<NodeId> {
     {
         return vec![unsealed.node];
     }
-    let can_sign =
-        |authority: &&Authority| authority.state == AuthorityState::Active && authority.node != unsealed.node;
+    let can_sign = |authority: &&Authority| {
+        authority.state_at(state.time()) == AuthorityState::Active && authority.node != unsealed.node
+    };
     let mut nodes: Vec<NodeId> = state.authorities().filter(can_sign).map(|authority| authority.node).collect();
     let leader = unsealed.raft.leader();
     nodes.sort_unstable_by_key(|id| (Some(*id) != leader, *id));
@@ -30,20 +31,19 @@ pub fn signing_nodes(unsealed: &UnsealedNode) -> Vec<NodeId> {
     nodes
 }
 
-/// Returns the node's newest active authority.
+/// Returns the node's newest active authority that is valid now.
 ///
 /// # Errors
 /// Returns [`Reason::NoAuthority`] if it has none. Another node may have one.
 pub fn active_authority(state: &State, node: NodeId) -> Result<&Authority, Refusal> {
     let own_authorities = state.authorities().filter(|authority| authority.node == node);
     own_authorities
-        .filter(|authority| authority.state == AuthorityState::Active)
+        .filter(|authority| authority.state_at(state.time()) == AuthorityState::Active)
         .max_by_key(|authority| authority.generated)
         .ok_or_else(|| Refusal::new(Reason::NoAuthority, "this node has no active authority: try another node"))
 }
 
-/// Calls `sign` with this node's issuer and the signing time. That time comes from the node's clock, because cluster
-/// time may be ahead of every clock.
+/// Calls `sign` with this node's issuer and the signing time.
 ///
 /// # Errors
 /// Fails if the node has no active authority, its clock is skewed, the authority's key is not on its disk, or `sign`
@@ -83,6 +83,6 @@ pub fn issue_error_to_refusal(error: IssueError) -> Refusal {
 
 /// Returns the authority's issuer and the signing time, or `None` if the key is not on this node's disk.
 fn load_issuer(unsealed: &UnsealedNode, authority: &Authority) -> Result<Option<(Arc<Issuer>, Time)>, IssueError> {
-    let now = unsealed.signing_time()?;
+    let now = unsealed.checked_time()?;
     Ok(unsealed.ca_keys.issuer(authority, now)?.map(|issuer| (issuer, now)))
 }

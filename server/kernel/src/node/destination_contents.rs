@@ -19,7 +19,7 @@ pub type Position = (u64, u64);
 /// The states of the cluster that the destination holds.
 #[derive(Clone, Debug, Default)]
 pub struct DestinationContents {
-    /// The backups that retention deletes, earliest first, each with the cluster time by which that is due.
+    /// The backups that retention deletes, earliest first, each with the wall time by which that is due.
     pub deadlines: Vec<(Position, Time)>,
     /// The segments that retention deletes have only entries after this position.
     pub log_start: Position,

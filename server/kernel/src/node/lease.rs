@@ -23,8 +23,6 @@ const CLOCK_DIVERGENCE_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct Lease {
     state: Mutex<LeaseState>,
-    /// Why the node must not use its lease although it may hold one: its wall clock is wrong.
-    clock_error: Mutex<Option<Refusal>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -133,18 +131,13 @@ impl Lease {
         self.remaining(now) > Duration::ZERO
     }
 
-    /// Sets or clears the error that [`Self::check`] returns because of the node's clock.
-    pub(crate) fn set_clock_error(&self, error: Option<Refusal>) {
-        *self.clock_error.lock() = error;
-    }
-
-    /// Checks that the node may serve and sign at `now`.
+    /// Checks that the node holds a lease at `now`.
     ///
     /// # Errors
-    /// Returns [`Reason::NodeNotReady`] if it may not. The client can try another node.
-    pub fn check(&self, now: ClockReading) -> Result<(), Refusal> {
+    /// Returns [`Reason::NodeNotReady`] if it does not. The client can try another node.
+    pub(super) fn check(&self, now: ClockReading) -> Result<(), Refusal> {
         if self.is_held(now) {
-            return self.clock_error.lock().clone().map_or(Ok(()), Err);
+            return Ok(());
         }
         Err(Refusal::new(
             Reason::NodeNotReady,

@@ -22,7 +22,7 @@ pub mod https_fetch;
 pub mod key_generation;
 pub mod lease;
 pub mod log_tail;
-pub mod node_clock;
+mod node_clock;
 pub mod peer_auth;
 pub mod policies;
 pub mod proposal_queue;
@@ -52,7 +52,6 @@ use tokio_util::task::TaskTracker;
 use transport::tls::{CertificateSlot, Identity, PinSet};
 use types::{Action, Cause, NodeId, Reason, Refusal};
 
-use crate::common::clock::ClockReading;
 use crate::common::damage::Damage;
 use crate::common::data_dir::DataDir;
 use crate::common::locals::Locals;
@@ -336,14 +335,8 @@ impl Node {
         // Check the audit log before the lease. A node that cannot write audit records also drops its lease, and the
         // audit error is the more useful one to report.
         unsealed.check_audit_writable()?;
-        unsealed.lease.check(ClockReading::now())?;
-        let state = unsealed.state();
-        self.certificates.check_verifiable(&state, unsealed.now()).map_err(|refusal| match state.clock_offset() {
-            Some(offset) => {
-                Refusal::new(refusal.reason, format!("{}; {}", node_clock::majority_problem(offset), refusal.message))
-            }
-            None => refusal,
-        })
+        unsealed.check_serving()?;
+        self.certificates.check_verifiable(&unsealed.state(), unsealed.now())
     }
 
     /// Returns whether the node is sealed, but is trying to unseal without an operator.

@@ -1,105 +1,137 @@
-//! The time of an unsealed node, which a wrong wall clock does not change (docs/spec/state.md §5).
+//! How a node measures running time, and compares its clock with the cluster's wall time (docs/spec/time.md).
 
-use state::{ClockOffset, ClockSample, ClockStatus, State, SteadyClock, SteadyTime};
-use types::{Millis, Reason, Refusal, Time};
+use state::Uptime;
+use types::{Millis, Moment, Reason, Refusal, Time};
 
-use crate::common::clock;
-use crate::limits::{CLOCK_SKEW_MAX, SIGNING_BEHIND_MAX};
+use crate::common::clock::{self, ClockReading};
 use crate::node::unsealed::UnsealedNode;
 
+/// The most that one proposal adds to running time. A leader proposes at least once a second, so a longer gap is
+/// downtime, or a fault of its monotonic clock, which must not end every deadline in the cluster.
+const UPTIME_STEP_MAX: Millis = Millis::from_secs(20);
+
+/// What a node remembers of its monotonic clock. Each `Millis` is a reading of [`since_boot`].
+#[derive(Debug)]
+pub(crate) struct NodeClock {
+    uptime: Uptime,
+    last_proposal: Millis,
+    /// The time of the applied state, and when this node first saw it.
+    last_seen: (Moment, Millis),
+}
+
+impl NodeClock {
+    pub(crate) fn new() -> Self {
+        let uptime = Uptime { process: u64::from_be_bytes(crypto::entropy::array()), elapsed: Millis::ZERO };
+        let boot = since_boot();
+        Self { uptime, last_proposal: boot, last_seen: (Moment::default(), boot) }
+    }
+
+    fn next_uptime(&mut self, boot: Millis) -> Uptime {
+        let step = boot.0.saturating_sub(self.last_proposal.0).min(UPTIME_STEP_MAX.0);
+        self.last_proposal = boot;
+        self.uptime.elapsed = Millis(self.uptime.elapsed.0.saturating_add(step));
+        self.uptime
+    }
+
+    /// Returns the wall time of `applied`, plus the time for which no later entry has arrived.
+    fn wall_time(&mut self, applied: Moment, boot: Millis) -> Time {
+        if self.last_seen.0 != applied {
+            self.last_seen = (applied, boot);
+        }
+        applied.wall.after(Millis(boot.0.saturating_sub(self.last_seen.1.0)))
+    }
+}
+
+/// This machine's clock, and the cluster's wall time at the same instant.
+struct Comparison {
+    own: Time,
+    cluster: Time,
+}
+
 impl UnsealedNode {
-    /// Returns the time by which this node dates and schedules. It moves backward when cluster time is reset.
+    /// Returns the time for audit records and files: this machine's clock, or the cluster's wall time if that clock is
+    /// wrong.
     pub fn now(&self) -> Time {
-        let (clock, sample) = self.read_clock(&self.state());
-        clock.now(sample)
+        self.correct_time(clock::wall())
     }
 
-    /// Returns the time to use in certificates and tokens that this node signs. It is never in the future, whether the
-    /// wall clock or cluster time is right.
+    /// Returns this machine's clock, for the dates in what this node signs.
     ///
     /// # Errors
-    /// Returns [`Reason::NoAuthority`] if this node's clock is wrong, or if most clocks are far behind cluster time.
-    pub fn signing_time(&self) -> Result<Time, Refusal> {
-        let state = self.state();
-        let (clock, sample) = self.read_clock(&state);
-        if let Some(text) = clock_problem(clock.status(&state, sample)) {
-            return Err(Refusal::new(Reason::NoAuthority, text));
-        }
-        match state.clock_offset() {
-            Some(offset @ ClockOffset::Behind(size)) if size > SIGNING_BEHIND_MAX => {
-                Err(Refusal::new(Reason::NoAuthority, format!("cannot sign: {}", majority_problem(offset))))
-            }
-            Some(ClockOffset::Behind(size)) => Ok(clock.steady(sample).before(size)),
-            Some(ClockOffset::Ahead(_)) | None => Ok(clock.now(sample)),
-        }
+    /// Returns [`Reason::NodeNotReady`] if the clock is not set, or differs from the cluster's wall time. The node
+    /// cannot tell which of the two is wrong. Clients then try another node.
+    pub fn checked_time(&self) -> Result<Time, Refusal> {
+        let Comparison { own, cluster } = self.compare_clocks();
+        let problem = if clock::is_unset(own) {
+            format!("which is before this binary was built ({}): synchronize it with NTP", clock::BUILD_TIME)
+        } else if !own.agrees_with(cluster) {
+            format!("but the cluster's time is {cluster}: if this lasts, synchronize the nodes' clocks with NTP")
+        } else {
+            return Ok(own);
+        };
+        Err(Refusal::new(Reason::NodeNotReady, format!("this node's clock shows {own}, {problem}")))
     }
 
-    /// Checks that this node's wall clock is no worse than most others.
+    /// Checks that this node may use keys and sign: its clock is right, and it holds a lease.
     ///
     /// # Errors
-    /// Returns [`Reason::NodeNotReady`] if it is. Clients then try another node.
-    pub fn check_clock(&self) -> Result<(), Refusal> {
-        let state = self.state();
-        let (clock, sample) = self.read_clock(&state);
-        clock_problem(clock.status(&state, sample)).map_or(Ok(()), |text| Err(Refusal::new(Reason::NodeNotReady, text)))
+    /// Returns [`Reason::NodeNotReady`] if it may not. Clients then try another node.
+    pub fn check_serving(&self) -> Result<(), Refusal> {
+        self.checked_time()?;
+        self.lease.check(ClockReading::now())
     }
 
-    /// Returns the clocks for a node report. Pass the sample to [`Self::compare_clock`] afterward.
-    pub fn clocks_to_report(&self) -> (ClockSample, Option<SteadyTime>) {
-        let (clock, sample) = self.read_clock(&self.state());
-        (sample, clock.report(sample))
+    /// Returns the reading for a proposal that this node is about to make.
+    pub(crate) fn uptime(&self) -> Uptime {
+        self.clock.lock().next_uptime(since_boot())
     }
 
-    /// Compares the steady clock with cluster time, if the report that was sent at `sent` has been applied.
-    pub fn compare_clock(&self, sent: ClockSample) {
-        self.clock.lock().compare(&self.state(), self.node, sent);
-    }
-
-    /// Returns how many milliseconds the wall clock is ahead of cluster time. Negative if it is behind.
+    /// Returns how many milliseconds this node's clock is ahead of the cluster's wall time. Negative if it is behind.
     pub(crate) fn clock_skew_ms(&self) -> i64 {
-        let state = self.state();
-        let (clock, sample) = self.read_clock(&state);
-        // The steady clock follows a wall clock that is slightly ahead, which only the node's last report shows.
-        let lead = state.report(self.node).and_then(|own| Some(own.steady?.time.since(own.at)));
-        let cluster_time = clock.steady(sample).before(lead.unwrap_or(Millis::ZERO).min(CLOCK_SKEW_MAX));
-        sample.wall.0.cast_signed().saturating_sub(cluster_time.0.cast_signed())
+        let Comparison { own, cluster } = self.compare_clocks();
+        own.0.cast_signed().saturating_sub(cluster.0.cast_signed())
     }
 
-    /// Replaces a recent reading of the wall clock with [`Self::now`] if the wall clock is wrong.
+    /// Replaces a recent reading of this machine's clock with the cluster's wall time, if that clock is wrong.
     pub(super) fn correct_time(&self, reading: Time) -> Time {
-        let (clock, sample) = self.read_clock(&self.state());
-        let now = clock.now(sample);
-        if now == sample.wall && reading <= now.after(CLOCK_SKEW_MAX) { reading } else { now }
+        let Comparison { own, cluster } = self.compare_clocks();
+        if own.agrees_with(cluster) { reading } else { cluster }
     }
 
-    /// Reads the clocks. The steady clock first follows `state`, so that a reset takes effect at once.
-    fn read_clock(&self, state: &State) -> (SteadyClock, ClockSample) {
-        let mut clock = self.clock.lock();
-        let sample = clock::sample();
-        clock.observe(state, sample);
-        (*clock, sample)
+    fn compare_clocks(&self) -> Comparison {
+        let state = self.state();
+        let own = clock::wall();
+        let cluster = self.clock.lock().wall_time(state.now(), since_boot());
+        Comparison { own, cluster: if state.is_initialized() { cluster } else { own } }
     }
 }
 
-/// Says that a majority of wall clocks differs from cluster time, and what to do.
-#[must_use]
-pub fn majority_problem(offset: ClockOffset) -> String {
-    format!(
-        "most nodes' clocks are {offset}: correct them, or if they are right, run `chancery cluster reset-time` (without \
-         an admin: on a node's host, with `--data-dir DIR`)"
-    )
+/// Returns the time since this machine booted, including suspend.
+fn since_boot() -> Millis {
+    Millis::from_std(ClockReading::now().boot)
 }
 
-/// Says why a node with this status must not serve.
-fn clock_problem(status: ClockStatus) -> Option<String> {
-    match status {
-        ClockStatus::Correct | ClockStatus::Majority(_) => None,
-        ClockStatus::Unsynchronized => Some(
-            "this node has not yet compared its clock with the other nodes: if this lasts, check the nodes' clocks"
-                .to_owned(),
-        ),
-        ClockStatus::Minority(offset) => {
-            Some(format!("this node's clock is {offset}: correct it, and use another node meanwhile"))
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jump_of_the_monotonic_clock_counts_as_one_step() {
+        let mut clock = NodeClock::new();
+        let start = clock.last_proposal;
+        let mut elapsed_at = |offset: u64| clock.next_uptime(Millis(start.0 + offset)).elapsed;
+        let year = Millis::from_days(365).0;
+        assert_eq!(elapsed_at(700), Millis(700));
+        assert_eq!(elapsed_at(year), Millis(20_700));
+        assert_eq!(elapsed_at(year + 300), Millis(21_000));
+    }
+
+    #[test]
+    fn wall_time_advances_while_no_entry_arrives() {
+        let mut clock = NodeClock::new();
+        let applied = Moment::start(Time(9_000));
+        assert_eq!(clock.wall_time(applied, Millis(100)), Time(9_000));
+        assert_eq!(clock.wall_time(applied, Millis(600)), Time(9_500));
+        assert_eq!(clock.wall_time(Moment { wall: Time(50), ..applied }, Millis(700)), Time(50));
     }
 }

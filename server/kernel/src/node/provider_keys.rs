@@ -10,8 +10,9 @@ use state::State;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use types::IdentityProviderName;
 
+use crate::common::clock;
 use crate::limits::PROVIDER_KEYS_WAIT;
-use crate::node::unsealed::{UnsealedNode, expiry_time};
+use crate::node::unsealed::UnsealedNode;
 
 /// The providers whose keys requests are waiting for. Each token is canceled when the fetch has ended.
 #[derive(Default, Debug)]
@@ -52,6 +53,6 @@ pub(crate) async fn refresh_if_unknown(unsealed: &UnsealedNode, token: &str) {
 fn provider_with_unknown_key(state: &State, token: &str) -> Option<IdentityProviderName> {
     let jwt = UnverifiedJwt::parse(token)?;
     let (name, row) = state.providers_with_url(jwt.issuer.as_deref()?).find(|(_, row)| row.config.uses_discovery)?;
-    let has_expired = jwt.expires.is_some_and(|expires| expires <= expiry_time(state));
+    let has_expired = jwt.expires.is_some_and(|expires| expires <= clock::now(state).wall);
     (!has_expired && row.config.may_discover_key(jwt.key_id.as_deref())).then(|| name.clone())
 }

@@ -247,15 +247,8 @@ mod tests {
     fn undecodable_entry_stops_node_with_reason() {
         let (mut machine, _channels) = machine();
         let actor = Principal::Node(NodeId(1));
-        let command = Command::Cluster(ClusterCommand::ResetTime);
-        let known = Proposal {
-            actor,
-            at: Time(1),
-            request: None,
-            preconditions: None,
-            command,
-            origin: state::RequestOrigin::default(),
-        };
+        let command = Command::Usage(state::UsageCommand::PruneBudgets);
+        let known = Proposal::new(actor, Time(1), command);
         let mut payload = codec::encode_proposal(&known);
         machine.apply(7, &payload);
         assert!(machine.check().is_ok(), "the entry was refused, but decoded");
@@ -273,7 +266,7 @@ mod tests {
         let preconditions =
             matches!(actor, Principal::Operator(_)).then(|| machine.state.preconditions(&command, Time::NEVER));
         let origin = state::RequestOrigin::default();
-        let proposal = Proposal { actor, at: Time(1), request: None, preconditions, origin, command };
+        let proposal = Proposal { actor, at: Time(1), uptime: None, request: None, preconditions, origin, command };
         decode_reply(&machine.apply(machine.state.index() + 1, &codec::encode_proposal(&proposal)))
             .expect("is accepted");
     }
@@ -282,7 +275,7 @@ mod tests {
         let node = NodeId(number);
         let state_hash = Some(hash);
         let report = state::NodeReport {
-            steady: None,
+            is_clock_unset: false,
             node,
             clock: Time(1),
             audit_size: 0,

@@ -9,7 +9,6 @@ use state::AffectedAgents;
 use tokio::sync::watch;
 use types::{AgentName, Principal};
 
-use crate::common::clock::ClockReading;
 use crate::node::unsealed::{StateView, UnsealedNode};
 
 /// Changes that arrive within this interval are sent together.
@@ -68,7 +67,7 @@ pub async fn run(unsealed: Arc<UnsealedNode>) {
     let watching_lease = async {
         let mut had_lease = false;
         loop {
-            let has_lease = unsealed.lease.check(ClockReading::now()).is_ok();
+            let has_lease = unsealed.check_serving().is_ok();
             if had_lease && !has_lease {
                 let mut channels = unsealed.local::<StreamWakers>().0.lock();
                 channels.pending.is_for_mesh = true;

@@ -14,16 +14,16 @@ use parking_lot::Mutex;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{ProposeRequest, RenewLeaseRequest};
 use raft::{PeerHeaders, ProposeError, RaftHandle, Role};
-use state::{Command, IdempotencyKey, Proposal, Reply, State, SteadyClock};
+use state::{Command, IdempotencyKey, Proposal, Reply, State};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::interceptor::InterceptedService;
-use types::{ClusterId, NodeId, Principal, Reason, Refusal, Time};
+use types::{ClusterId, NodeId, Principal, Reason, Refusal};
 
 use crate::common::clock::ClockReading;
 use crate::common::locals::Locals;
 use crate::common::node_file::Membership;
-use crate::common::{clock, grpc_status, trace};
+use crate::common::{grpc_status, trace};
 use crate::keystore::ca_keys::CaKeyStore;
 use crate::keystore::keyring::Keyring;
 use crate::limits;
@@ -32,6 +32,7 @@ use crate::node::disks::{Disk, HungDisks};
 use crate::node::fence::{GrantId, LeaseTracker};
 use crate::node::lease::Lease;
 use crate::node::log_tail::LogTail;
+use crate::node::node_clock::NodeClock;
 use crate::node::peer_auth::PeerAuthInterceptor;
 use crate::node::policies::PolicyCache;
 use crate::node::proposal_queue::ProposalQueue;
@@ -80,7 +81,7 @@ pub struct UnsealedNode {
     /// The private keys of this node's authorities.
     pub ca_keys: CaKeyStore,
     /// See [`UnsealedNode::now`].
-    pub(super) clock: Mutex<SteadyClock>,
+    pub(super) clock: Mutex<NodeClock>,
     /// Whether entries can be protected against the loss of a site.
     pub protection: ProtectionMonitor,
     /// The entries that the backup destination lacks.
@@ -205,7 +206,7 @@ impl UnsealedNode {
             revocation_gate: RevocationGate::default(),
             proposals: ProposalQueue::default(),
             ca_keys,
-            clock: Mutex::default(),
+            clock: Mutex::new(NodeClock::new()),
             protection: ProtectionMonitor::new(node.config.placement()),
             log_tail,
             policies: PolicyCache::default(),
@@ -498,12 +499,16 @@ impl UnsealedNode {
     /// Builds a proposal for a caller that has proved it can unseal a node. That proof is the authorization, so there
     /// are no preconditions.
     pub fn seal_holder_proposal(&self, command: Command, request: IdempotencyKey) -> Proposal {
-        Proposal { request: Some(request), ..Proposal::new(Principal::Seal, self.now(), command) }
+        Proposal { request: Some(request), ..self.proposal(Principal::Seal, command) }
     }
 
     /// Builds a proposal on behalf of `node`. It has no request ID or preconditions, and only `apply` validates it.
     pub fn node_proposal(&self, node: NodeId, command: Command) -> Proposal {
-        Proposal::new(Principal::Node(node), self.now(), command)
+        self.proposal(Principal::Node(node), command)
+    }
+
+    fn proposal(&self, actor: Principal, command: Command) -> Proposal {
+        Proposal { uptime: Some(self.uptime()), ..Proposal::new(actor, self.now(), command) }
     }
 
     /// Returns a client for the leader's peer service.
@@ -646,25 +651,14 @@ fn propose_error_to_refusal(error: &ProposeError, closing: bool) -> Refusal {
     }
 }
 
-/// Returns the time by which a request dates what it creates: the wall clock, but never far from cluster time.
-pub fn effective_time(state: &State) -> Time {
-    clock::wall().clamp(state.time(), state.time().after(limits::CLOCK_SKEW_MAX))
-}
-
-/// Returns the time against which credentials and grants are checked outside `apply`: the latest time that it could be.
-/// The wall clock keeps it advancing while the state is stale.
-pub fn expiry_time(state: &State) -> Time {
-    state.latest_time().max(clock::wall())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn undecodable_proposal_is_refused() {
-        let command = Command::Cluster(state::ClusterCommand::ResetTime);
-        let proposal = Proposal::new(Principal::Node(NodeId(1)), Time(1), command);
+        let command = Command::Usage(state::UsageCommand::PruneBudgets);
+        let proposal = Proposal::new(Principal::Node(NodeId(1)), types::Time(1), command);
         let mut payload = state::codec::encode_proposal(&proposal);
         assert!(check_decodable(&payload).is_ok());
         payload.push(0);

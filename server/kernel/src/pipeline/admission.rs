@@ -41,7 +41,7 @@ pub(super) fn admit(
     let is_data_plane = action.kind() == ActionKind::Use && target_namespace.is_some();
     let bindings = || {
         let groups = state.groups_of(principal, &caller.authentication.external_groups);
-        state.active_bindings(principal, &groups, state.time())
+        state.active_bindings(principal, &groups, state.now())
     };
     let is_person = matches!(principal, Principal::Operator(_) | Principal::User(_));
     if authorized.is_some()

@@ -20,11 +20,12 @@ use super::mutation::plan::{self, Validator, holds_role, is_privileged};
 use super::mutation::{Mutation, MutationContext, Prepared, ensure_request_id};
 use super::query::trim;
 use super::target::Target;
+use crate::common::clock;
 use crate::limits::{MESSAGE_BYTES_MAX, PLAN_STEPS_MAX};
 use crate::node::Node;
 use crate::node::election_wait::ElectionWait;
 use crate::node::rate_limits::Cost;
-use crate::node::unsealed::{ProposalError, UnsealedNode, effective_time};
+use crate::node::unsealed::{ProposalError, UnsealedNode};
 use crate::request_fields;
 use crate::wire::approval::{approval_response, parse_name, step_to_wire};
 
@@ -197,7 +198,7 @@ impl Mutation<()> for wire::ExecutePlanRequest {
         let id = parse_name(&self.name)?;
         let state = unsealed.fresh_state().await?;
         let is_deployer = holds_role(&state, caller, Role::Deployer);
-        let completed = state.approved_plan(id, &caller.principal, is_deployer, effective_time(&state))?.completed;
+        let completed = state.approved_plan(id, &caller.principal, is_deployer, clock::now(&state))?.completed;
         let steps: Vec<wire::Step> = state.approval_steps(id).skip(completed as usize).map(step_to_wire).collect();
         let validator = Validator { node, unsealed, state: &state, caller };
         let messages =

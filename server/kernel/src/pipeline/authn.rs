@@ -17,16 +17,15 @@ use http::HeaderMap;
 use policy::VaultRequest;
 use proto::member::v1::ForwardRequest;
 use rustls::pki_types::CertificateDer;
-use state::{AccessTokenKind, ClockOffset, CredentialError, State, TokenGrant, TokenOrigin};
+use state::{AccessTokenKind, CredentialError, State, TokenGrant, TokenOrigin};
 use types::{
-    Action, Authentication, CredentialKind, FrontEnd, IdentityProviderName, Principal, Reason, Refusal, SpkiHash, Time,
-    TokenId,
+    Action, Authentication, CredentialKind, FrontEnd, IdentityProviderName, Moment, Principal, Reason, Refusal,
+    SpkiHash, Time, TokenId,
 };
 
 use crate::common::clock;
-use crate::node::node_clock::majority_problem;
 use crate::node::rate_limits::Admission;
-use crate::node::unsealed::{StateView, UnsealedNode, effective_time, expiry_time};
+use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::node::{Node, provider_keys};
 use crate::pipeline::authorization::Authorization;
 use crate::pipeline::bearer::{Bearer, Holder, token_credential};
@@ -174,8 +173,12 @@ impl Caller {
     pub fn token_origin(&self, state: &State) -> Option<(TokenOrigin, Time)> {
         match (self.spki, &self.principal) {
             (None, _) => self.origin.clone().zip(self.expires),
-            (Some(spki), Principal::Operator(name)) => Some((TokenOrigin::Key(spki), state.operator(name)?.expires)),
-            (Some(_), Principal::Workload(_)) => self.credentials.certificates.svid_origin(state, expiry_time(state)),
+            (Some(spki), Principal::Operator(name)) => {
+                Some((TokenOrigin::Key(spki), state.operator(name)?.expires.time(clock::now(state))))
+            }
+            (Some(_), Principal::Workload(_)) => {
+                self.credentials.certificates.svid_origin(state, clock::now(state).wall)
+            }
             (Some(_), _) => None,
         }
     }
@@ -183,17 +186,6 @@ impl Caller {
     /// Returns whether the limits of [`policy::login_link`] apply. No other front end accepts a link's token.
     pub fn is_from_login_link(&self) -> bool {
         self.front_end == FrontEnd::Console && self.authentication.is_token
-    }
-
-    /// Checks that the cluster knows the time, unless the caller has an enrolled key or a credential with no expiry.
-    pub(super) fn check_time_is_known(&self, state: &State) -> Result<(), Refusal> {
-        let is_lasting = match self.principal {
-            Principal::Operator(_) | Principal::Agent(_) => self.spki.is_some(),
-            Principal::IdentityProvider(_) => self.is_from_message,
-            Principal::Node(_) | Principal::LocalAdmin | Principal::Seal => true,
-            _ => false,
-        };
-        if is_lasting { Ok(()) } else { state.check_time_is_known() }
     }
 
     pub(super) fn is_revoked_by_response(&self, state: &State) -> bool {
@@ -307,7 +299,7 @@ impl Credentials {
         let Some(bearer) = &self.bearer else { return };
         let is_unknown = {
             let state = unsealed.state();
-            bearer.is_unknown(&state, expiry_time(&state))
+            bearer.is_unknown(&state, clock::now(&state))
         };
         if is_unknown && node.rate_limits.allow_unknown_caller_read(self.source) {
             Box::pin(provider_keys::refresh_if_unknown(unsealed, bearer.expose())).await;
@@ -378,40 +370,25 @@ impl Credentials {
 ///
 /// # Errors
 /// Returns [`Reason::CredentialRejected`], which names no cause but the expiry of an operator's key. Returns
-/// [`Reason::NodeNotReady`] instead if the credential has expired only by a clock that differs from cluster time, or if
-/// it is short-lived and the cluster does not know the time.
+/// [`Reason::NodeNotReady`] instead if the credential has expired only by this node's clock. The client then keeps its
+/// credential, and tries again or on another node.
 pub fn authenticate(state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
-    let caller = check_unexpired(state, |now| authenticate_at(state, credentials, now))?;
+    let caller = authenticate_at(state, credentials, clock::now(state)).map_err(|refusal| {
+        let is_ahead = clock::wall().since(state.time()) > crate::limits::CLOCK_SKEW_MAX;
+        if !is_ahead || authenticate_at(state, credentials, state.now()).is_err() {
+            return refusal;
+        }
+        let message = "cannot tell whether the credential has expired, because this node's clock is ahead or its state \
+                       is stale: try another node";
+        Refusal::new(Reason::NodeNotReady, message)
+    })?;
     if caller.is_revoked_by_response(state) {
         return Err(if credentials.bearer.is_some() { bearer_rejected() } else { rejected() });
     }
-    caller.check_time_is_known(state)?;
     Ok(caller)
 }
 
-/// Runs `check`, which verifies a credential at a given time, with the latest time that it could be.
-///
-/// # Errors
-/// Returns the error of `check`, or [`Reason::NodeNotReady`] if the credential is valid at cluster time. The client then
-/// keeps its credential, and tries again or on another node.
-pub fn check_unexpired<T>(state: &State, check: impl Fn(Time) -> Result<T, Refusal>) -> Result<T, Refusal> {
-    let latest = expiry_time(state);
-    check(latest).map_err(|mut refusal| {
-        if let Some(offset @ ClockOffset::Behind(_)) = state.clock_offset() {
-            refusal.message = format!("{}; {}", refusal.message, majority_problem(offset));
-            return refusal;
-        }
-        let now = effective_time(state);
-        if latest <= now || check(now).is_err() {
-            return refusal;
-        }
-        let own = || "this node's clock is ahead, or its state is stale: try another node".to_owned();
-        let cause = state.clock_offset().map_or_else(own, majority_problem);
-        Refusal::new(Reason::NodeNotReady, format!("cannot tell whether the credential has expired, because {cause}"))
-    })
-}
-
-fn authenticate_at(state: &StateView, credentials: &Credentials, now: Time) -> Result<Caller, Refusal> {
+fn authenticate_at(state: &StateView, credentials: &Credentials, now: Moment) -> Result<Caller, Refusal> {
     if let Some(bearer) = &credentials.bearer {
         return match bearer.identify(state, credentials.source, credentials.front_end, now) {
             Some((holder, None)) => Ok(Caller::for_bearer(holder, credentials)),
@@ -428,6 +405,9 @@ fn authenticate_at(state: &StateView, credentials: &Credentials, now: Time) -> R
         Ok(principal) if state.is_quarantined_by_response(&principal) => return Err(rejected()),
         Ok(principal) => return Ok(Caller::for_key(principal, spki, credentials)),
         Err(CredentialError::Unknown) => {}
+        Err(CredentialError::Expired) if matches!(state.spki_holder(&spki), Some(Principal::Agent(_))) => {
+            return Err(agent_expired(state));
+        }
         Err(CredentialError::Expired) => return Err(operator_expired(state, &spki, now).unwrap_or_else(rejected)),
         Err(CredentialError::Revoked) => return Err(rejected()),
     }
@@ -440,7 +420,7 @@ fn authenticate_at(state: &StateView, credentials: &Credentials, now: Time) -> R
 /// Identifies a client whose credential was once valid, and says why it no longer is. This is only for the audit log:
 /// the caller is not authenticated, and must not learn the cause.
 pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) -> Option<(Caller, &'static str)> {
-    let now = expiry_time(state);
+    let now = clock::now(state);
     if let Ok(caller) = authenticate_at(state, credentials, now) {
         return caller.is_revoked_by_response(state).then_some((caller, "revoked"));
     }
@@ -462,7 +442,7 @@ pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) ->
     }
     let (cause, svid) = match verified_svid(state, credentials, now) {
         Some(svid) => (svid_rejection(state, &svid)?, svid),
-        None => ("expired", credentials.certificates.expired_svid(now, || untainted_roots(state))?),
+        None => ("expired", credentials.certificates.expired_svid(now.wall, || untainted_roots(state))?),
     };
     Some((Caller::for_svid(svid, spki, credentials), cause))
 }
@@ -472,16 +452,16 @@ pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) ->
 fn login_role_certificate(
     state: &State,
     credentials: &Credentials,
-    now: Time,
+    now: Moment,
 ) -> Option<(Holder, Option<&'static str>)> {
     let hash = (credentials.front_end == FrontEnd::Kmip).then(|| credentials.certificates.leaf_hash())??;
     Holder::of_certificate(state, &hash, credentials.source, now)
 }
 
-fn verified_svid(state: &StateView, credentials: &Credentials, now: Time) -> Option<VerifiedSvid> {
+fn verified_svid(state: &StateView, credentials: &Credentials, now: Moment) -> Option<VerifiedSvid> {
     let own = || untainted_roots(state);
     let external = || state.external_api_bundle();
-    credentials.certificates.svid(now, state.bundle_sequence(), own, external)
+    credentials.certificates.svid(now.wall, state.bundle_sequence(), own, external)
 }
 
 /// Returns why an SVID with a valid chain is not accepted.
@@ -518,14 +498,23 @@ fn rejected() -> Refusal {
     )
 }
 
+/// Returns the error for an agent whose enrollment has expired. Wrong clocks can cause that, so the agent must be able
+/// to tell it from a ban.
+#[must_use]
+pub fn agent_expired(state: &State) -> Refusal {
+    let message = format!("the agent's enrollment has expired, and the cluster's time is {}", state.time());
+    Refusal::new(Reason::CredentialRejected, message).with_cause(types::Cause::AgentExpired(state.time()))
+}
+
 /// Returns the error for an expired key, if it is an operator's. The last admin has no other way to learn the cause.
-fn operator_expired(state: &State, spki: &SpkiHash, now: Time) -> Option<Refusal> {
+fn operator_expired(state: &State, spki: &SpkiHash, now: Moment) -> Option<Refusal> {
     let Principal::Operator(name) = state.spki_holder(spki)? else { return None };
     let message = format!(
-        "the credential of operator `{name}` expired at {}, and cluster time is {now}: if that time is wrong, correct \
-         the nodes' clocks, and run `chancery cluster reset-time --data-dir DIR` on a node's host; otherwise ask an \
-         admin to enroll the key again, or if none is left, run `chancery auth operator recover` there",
-        state.operator(name)?.expires
+        "the credential of operator `{name}` expired at {}, and the cluster's time is {}: if that time is wrong, \
+         correct the nodes' clocks; otherwise ask an admin to enroll the key again, or if none is left, run \
+         `chancery auth operator recover` on a node's host",
+        state.operator(name)?.expires.time(now),
+        now.wall
     );
     Some(Refusal::new(Reason::CredentialRejected, message))
 }

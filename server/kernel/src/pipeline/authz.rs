@@ -10,7 +10,7 @@ use policy::roles::{
 use policy::{Authorizer, Context, Decision, RecordedContext, Request, login_link};
 use state::State;
 use types::action::Oversight;
-use types::{Action, Authentication, CredentialKind, Principal, Reason, Refusal, Role, Scope, Time};
+use types::{Action, Authentication, CredentialKind, Moment, Principal, Reason, Refusal, Role, Scope, Time};
 
 use super::access::Access;
 use super::authn::{Caller, bearer_rejected};
@@ -18,8 +18,9 @@ use super::authorization::Authorization;
 use super::denial;
 use super::policy_time::DecisionTimer;
 use super::target::Target;
+use crate::common::clock;
 use crate::limits::{POLICY_REQUEST_WORK_MAX, POLICY_TEXT_BYTES_MAX};
-use crate::node::unsealed::{StateView, UnsealedNode, effective_time, expiry_time};
+use crate::node::unsealed::{StateView, UnsealedNode};
 
 /// The policy name in audit records for a call that a fixed table allows.
 static BUILT_IN: LazyLock<Arc<str>> = LazyLock::new(|| "built-in".into());
@@ -172,7 +173,7 @@ fn decide_without_admin_role(authorizer: &Authorizer, request: &Request) -> Deci
 /// Returns whether an allowed request is also allowed without the caller's cluster-wide administrative roles.
 pub fn is_delegated(authorizer: &Authorizer, state: &State, request: &Request) -> bool {
     let Request { principal, groups, resource, context, .. } = request;
-    let now = if state.is_time_known() { context.now } else { Time::NEVER };
+    let now = moment_at(state, context.now);
     let bindings = state.active_bindings(principal, groups, now).into_iter().filter(|binding| {
         binding.scope != Scope::Cluster || !matches!(binding.role, Role::Admin | Role::Deployer | Role::PolicyAdmin)
     });
@@ -181,12 +182,10 @@ pub fn is_delegated(authorizer: &Authorizer, state: &State, request: &Request) -
     decide_by_policy(authorizer, &Request { roles, ..request.clone() }).is_allowed()
 }
 
-/// Returns whether an allowed request is also allowed without the role bindings that expire.
-fn is_allowed_by_permanent_bindings(authorizer: &Authorizer, state: &State, request: &Request) -> bool {
-    let Request { principal, groups, resource, context, .. } = request;
-    let bindings = state.active_bindings(principal, groups, Time::NEVER);
-    let roles = policy::roles_on(principal, bindings, resource, &context.settings);
-    decide(authorizer, state, &Request { roles, ..request.clone() }).is_allowed()
+/// Returns the moment at which the state will reach the time of a request, which may be hypothetical.
+#[must_use]
+pub fn moment_at(state: &State, wall: Time) -> Moment {
+    Moment { wall, ..state.now().after(wall.since(state.time())) }
 }
 
 /// Returns whether an admin with an enrolled key is administering policy, which no policy can deny.
@@ -214,13 +213,12 @@ fn check_all(
     if caller.is_revoked_by_response(state) {
         return (Err(bearer_rejected()), Detail::new());
     }
-    let usable =
-        caller.check_time_is_known(state).and_then(|()| check_not_suspended(state, &caller.principal, first.action));
+    let usable = check_not_suspended(state, &caller.principal, first.action);
     let check_token = |access: &Access| check_token_restrictions(caller, access.action);
     if let Err(refusal) = usable.and_then(|()| accesses.iter().try_for_each(check_token)) {
         return (Err(refusal), Detail::new());
     }
-    let now = expiry_time(state);
+    let now = clock::now(state).wall;
     let source_ip = caller.source.map(|source| source.ip().to_canonical());
     let mut first_detail = None;
     let mut allowed = Vec::<&Access>::new();
@@ -277,11 +275,6 @@ fn check_all(
                 format!("policies read the context: shorten each key and value to {POLICY_TEXT_BYTES_MAX} bytes");
             return (Err(Refusal::new(Reason::LimitExceeded, text)), Detail::new());
         }
-        if let Err(refusal) = state.check_time_is_known()
-            && !is_allowed_by_permanent_bindings(&authorizer, state, &request)
-        {
-            return (Err(refusal), Detail::new());
-        }
         all_delegated = all_delegated && is_delegated(&authorizer, state, &request);
         first_detail.get_or_insert_with(|| audit_detail(&request, &decision));
         if accesses.len() > 1 {
@@ -303,7 +296,7 @@ fn build_request(
     context: Context,
 ) -> Request {
     let groups = state.groups_of(principal, &authentication.external_groups);
-    let bindings = state.active_bindings(principal, &groups, context.now);
+    let bindings = state.active_bindings(principal, &groups, moment_at(state, context.now));
     let roles = policy::roles_on(principal, bindings, &resource, &context.settings);
     let signals = state.signals_of(principal, authentication);
     let host_agent = match principal {
@@ -317,7 +310,7 @@ fn build_request(
         authenticated_at: authentication.authenticated_at,
         risk: signals.risk,
         device_compliant: signals.device_compliant,
-        posture: host_agent.and_then(|agent| state.posture(agent)).cloned(),
+        posture: host_agent.and_then(|agent| state.posture(agent)),
         ..context
     };
     Request { principal: principal.clone(), groups, roles, action, resource, context }
@@ -387,9 +380,7 @@ fn check_token_restrictions(caller: &Caller, action: Action) -> Result<(), Refus
 }
 
 fn check_not_suspended(state: &StateView, principal: &Principal, action: Action) -> Result<(), Refusal> {
-    // Check against cluster time first, so that most calls do not read the clock.
-    let until = state.suspension_end(principal, state.time()).filter(|until| effective_time(state) < *until);
-    let Some(until) = until else { return Ok(()) };
+    let Some(until) = state.suspension_end(principal, state.now()) else { return Ok(()) };
     if ANY_AUTHENTICATED.contains(&action) || (state.approval_rules().is_some() && SUSPENDED_APPROVER.contains(&action))
     {
         return Ok(());

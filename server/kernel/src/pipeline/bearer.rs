@@ -19,7 +19,7 @@ use http::header::AUTHORIZATION;
 use parking_lot::Mutex;
 use state::rows::IdentityProvider;
 use state::{AccessTokenKind, AwsSession, State, TokenGrant, TokenOrigin, codec};
-use types::{Authentication, CredentialKind, FrontEnd, Millis, Principal, Revision, SpiffeId, Time, TokenId};
+use types::{Authentication, CredentialKind, FrontEnd, Millis, Moment, Principal, Revision, SpiffeId, Time, TokenId};
 use zeroize::Zeroizing;
 
 use crate::limits::BEARER_BYTES_MAX;
@@ -72,7 +72,7 @@ struct Verification {
     /// The bundle's sequence, and the number and latest revision of the identity providers with the JWT's URL. They
     /// identify the keys and settings that were used.
     inputs: (u64, usize, Option<Revision>),
-    /// A failure is cached only for this second, because the JWT may not have been valid yet.
+    /// A failure is cached only for this second, and a success only from it on: the JWT may not be valid yet.
     unix_seconds: u64,
     holder: Option<Holder>,
 }
@@ -132,21 +132,21 @@ impl Holder {
         state: &State,
         hash: &[u8; 32],
         source: Option<SocketAddr>,
-        now: Time,
+        now: Moment,
     ) -> Option<(Self, Option<&'static str>)> {
         let id = certificate_id(hash);
         let row = state.access_token(&id).filter(|row| row.grant.kind() == AccessTokenKind::Certificate)?;
-        let holder = Self::of_token(id, &row.grant, hash)?;
+        let holder = Self::of_token(id, &row.grant, hash, now)?;
         let rejection = state.access_token_rejection(row, now).or_else(|| holder.address_rejection(state, source));
         Some((holder, rejection))
     }
 
-    fn of_token(id: TokenId, grant: &TokenGrant, secret_hash: &[u8; 32]) -> Option<Self> {
+    fn of_token(id: TokenId, grant: &TokenGrant, secret_hash: &[u8; 32], now: Moment) -> Option<Self> {
         crypto::constant_time::eq(&grant.secret_hash, secret_hash).then(|| Self {
             principal: grant.principal.clone(),
             authentication: grant.authentication.clone(),
             credential: token_credential(id, grant.kind()),
-            expires: grant.expires,
+            expires: grant.expires.time(now),
             token: Some(id),
             origin: (grant.kind() == AccessTokenKind::Login).then_some(TokenOrigin::Login(id)),
         })
@@ -228,19 +228,19 @@ impl Bearer {
         state: &State,
         source: Option<SocketAddr>,
         front_end: FrontEnd,
-        now: Time,
+        now: Moment,
     ) -> Option<(Holder, Option<&'static str>)> {
         let (holder, rejection) = self.holder(state, front_end, now)?;
         let rejection = rejection.or_else(|| holder.address_rejection(state, source));
         Some((holder, rejection))
     }
 
-    fn holder(&self, state: &State, front_end: FrontEnd, now: Time) -> Option<(Holder, Option<&'static str>)> {
+    fn holder(&self, state: &State, front_end: FrontEnd, now: Moment) -> Option<(Holder, Option<&'static str>)> {
         match &self.form {
             Form::Token { id, secret_hash } => {
                 let is_bearer = |kind| !matches!(kind, AccessTokenKind::SecretId | AccessTokenKind::Certificate);
                 let row = state.access_token(id).filter(|row| is_bearer(row.grant.kind()))?;
-                let holder = Holder::of_token(*id, &row.grant, secret_hash)?;
+                let holder = Holder::of_token(*id, &row.grant, secret_hash, now)?;
                 let rejection = state.access_token_rejection(row, now);
                 // The session of a login link can do only what the console's pages offer.
                 let is_outside_console = row.link.is_some() && front_end != FrontEnd::Console;
@@ -251,16 +251,16 @@ impl Bearer {
                     principal: session.principal.clone(),
                     authentication: session.authentication.clone(),
                     credential: credential.clone(),
-                    expires: session.expires,
+                    expires: session.expires.time(now),
                     token: session.origin.parent(),
                     origin: None,
                 };
                 Some((holder, state.aws_session_rejection(session, now)))
             }
             Form::Jwt(jwt) => {
-                let holder = self.verify_cached(state, jwt, now)?;
+                let holder = self.verify_cached(state, jwt, now.wall)?;
                 let rejection = match (&holder.principal, &holder.origin) {
-                    _ if now >= holder.expires => Some("expired"),
+                    _ if now.wall >= holder.expires => Some("expired"),
                     (principal, Some(origin)) => state.origin_rejection(principal, &holder.authentication, origin, now),
                     (Principal::Workload(external), None) => state.svid_rejection(external, None),
                     (_, None) => return None,
@@ -273,7 +273,7 @@ impl Bearer {
 
     /// Returns whether the credential names a token or an identity provider's key that `state` lacks, but a newer state
     /// may have.
-    pub(super) fn is_unknown(&self, state: &State, now: Time) -> bool {
+    pub(super) fn is_unknown(&self, state: &State, now: Moment) -> bool {
         match &self.form {
             Form::Token { id, .. } => state.access_token(id).is_none(),
             Form::AwsSession(session, _) => {
@@ -281,7 +281,7 @@ impl Bearer {
             }
             Form::Jwt(jwt) => named_providers(state, jwt).any(|row| {
                 row.config.accepts_bearer_jwts
-                    && self.verify_cached(state, jwt, now).is_none()
+                    && self.verify_cached(state, jwt, now.wall).is_none()
                     && row.config.may_discover_key(jwt.key_id.as_deref())
             }),
             Form::Malformed => false,
@@ -294,7 +294,7 @@ impl Bearer {
         let unix_seconds = now.as_unix_seconds();
         if let Some(cached) = self.verification.lock().as_ref()
             && cached.inputs == inputs
-            && (cached.holder.is_some() || cached.unix_seconds == unix_seconds)
+            && (cached.unix_seconds == unix_seconds || (cached.holder.is_some() && cached.unix_seconds < unix_seconds))
         {
             return cached.holder.clone();
         }

@@ -17,7 +17,6 @@ use super::budget_blocks::BudgetBlocks;
 pub(super) use super::budget_blocks::Reservation;
 use super::run_to_completion;
 use super::target::Target;
-use crate::common::clock::ClockReading;
 use crate::limits::{BUDGET_LOW_PERCENT, BUDGETS_PER_CALL_MAX, NODE_REPORT_INTERVAL, USAGE_BLOCK_DIVISOR};
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
@@ -25,7 +24,7 @@ use crate::node::unsealed::UnsealedNode;
 /// Returns how many items of a budget this node can still give out. Other nodes may hold some more.
 #[must_use]
 pub fn remaining_items(unsealed: &UnsealedNode, state: &State, account: &BudgetAccount, budget: Budget) -> u64 {
-    let held = unsealed.local::<BudgetBlocks>().remaining(account, budget, state.time());
+    let held = unsealed.local::<BudgetBlocks>().remaining(account, budget, state.now().running);
     state.unleased_items(account, budget).saturating_add(held)
 }
 
@@ -35,10 +34,10 @@ pub async fn release_blocks(unsealed: Arc<UnsealedNode>) {
     let blocks = unsealed.local::<BudgetBlocks>();
     while unsealed.stop.run_until_cancelled(tokio::time::sleep(NODE_REPORT_INTERVAL.to_std())).await.is_some() {
         let nodes = unsealed.state().nodes().count() as u64;
-        let now = unsealed.state().time();
+        let now = unsealed.state().now().running;
         blocks.prune(now);
         while nodes > 1
-            && unsealed.lease.check(ClockReading::now()).is_ok()
+            && unsealed.check_serving().is_ok()
             && let Some((command, _lease_lock)) = blocks.take_excess(USAGE_BLOCK_DIVISOR.saturating_mul(nodes), now)
         {
             // If this fails, the items are lost, because a retry could return them twice.
@@ -91,7 +90,7 @@ pub(super) async fn try_reserve(
     let batch = caller.batch_charge();
     let earlier = batch.and_then(|batch| batch.reservation.lock().take()).filter(|it| it.covers(&budgets, call_items));
     let items = batch.filter(|_| call_items > 0).map_or(call_items, |batch| batch.items.max(call_items));
-    if let Some(mut reservation) = earlier.or_else(|| blocks.reserve(&budgets, items, state.time())) {
+    if let Some(mut reservation) = earlier.or_else(|| blocks.reserve(&budgets, items, state.now().running)) {
         reservation.call_items = call_items;
         for (account, budget) in budgets.iter().filter(|_| call_items > 0) {
             let left = remaining_items(unsealed, state, account, *budget);
@@ -103,15 +102,15 @@ pub(super) async fn try_reserve(
     }
     // The budget with the least left is leased first. If it refuses the call, no items of the others move to this node.
     let short =
-        budgets.into_iter().filter(|(account, budget)| blocks.remaining(account, *budget, state.time()) < items);
+        budgets.into_iter().filter(|(account, budget)| blocks.remaining(account, *budget, state.now().running) < items);
     let scarcest = short.min_by_key(|(account, budget)| remaining_items(unsealed, state, account, *budget));
     let Some((account, budget)) = scarcest else { return Ok(None) };
     let lease_guard = blocks.lease_lock(&account).lock_owned().await;
     // A node that is cut off must not refuse from a stale count.
-    unsealed.lease.check(ClockReading::now())?;
+    unsealed.check_serving()?;
     let current = unsealed.state();
     // The previous holder of the lock may have leased enough.
-    let min_items = items.saturating_sub(blocks.remaining(&account, budget, current.time()));
+    let min_items = items.saturating_sub(blocks.remaining(&account, budget, current.now().running));
     if min_items == 0 {
         return Ok(None);
     }

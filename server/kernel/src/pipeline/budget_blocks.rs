@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 use state::UsageCommand;
 use state::rows::BudgetAccount;
 use tokio::sync::OwnedMutexGuard;
-use types::{Budget, Time};
+use types::{Budget, RunningTime};
 
-/// A budget and the end of a period, in cluster time. Leased items are valid only for both.
-type Terms = (Budget, Time);
+/// A budget and the end of a period. Leased items are valid only for both.
+type Terms = (Budget, RunningTime);
 
 /// This node's block of each caller's budgets.
 #[derive(Clone, Debug, Default)]
@@ -59,8 +59,13 @@ impl BatchCharge {
 }
 
 impl BudgetBlocks {
-    /// Takes `items` from all of `budgets`, or from none if one has too few. `now` is cluster time.
-    pub(super) fn reserve(&self, budgets: &[(BudgetAccount, Budget)], items: u64, now: Time) -> Option<Reservation> {
+    /// Takes `items` from all of `budgets`, or from none if one has too few.
+    pub(super) fn reserve(
+        &self,
+        budgets: &[(BudgetAccount, Budget)],
+        items: u64,
+        now: RunningTime,
+    ) -> Option<Reservation> {
         let mut accounts = Vec::new();
         let mut blocks = self.0.lock();
         for (account, budget) in budgets.iter().filter(|_| items > 0) {
@@ -80,14 +85,14 @@ impl BudgetBlocks {
         Arc::clone(&self.0.lock().entry(account.clone()).or_default().lease_lock)
     }
 
-    /// Returns how many items this node holds under `budget` at the cluster time `now`.
-    pub(super) fn remaining(&self, account: &BudgetAccount, budget: Budget, now: Time) -> u64 {
+    /// Returns how many items this node holds under `budget` at `now`.
+    pub(super) fn remaining(&self, account: &BudgetAccount, budget: Budget, now: RunningTime) -> u64 {
         self.0.lock().get(account).map_or(0, |block| block.available(budget, now))
     }
 
     /// Finds a block with more than one of `shares` parts of its budget, and removes the excess. Returns the command
     /// that gives it back, and the block's lease lock.
-    pub(super) fn take_excess(&self, shares: u64, now: Time) -> Option<(UsageCommand, OwnedMutexGuard<()>)> {
+    pub(super) fn take_excess(&self, shares: u64, now: RunningTime) -> Option<(UsageCommand, OwnedMutexGuard<()>)> {
         self.0.lock().iter_mut().find_map(|(account, block)| {
             let (budget, end) = block.terms?;
             let kept = budget.items.div_ceil(shares);
@@ -108,14 +113,14 @@ impl BudgetBlocks {
     }
 
     /// Drops the idle blocks of past periods, so that the number of blocks follows the state's table.
-    pub(super) fn prune(&self, now: Time) {
+    pub(super) fn prune(&self, now: RunningTime) {
         let is_running = |block: &Block| block.terms.is_some_and(|(_, end)| now < end);
         self.0.lock().retain(|_, block| is_running(block) || Arc::strong_count(&block.lease_lock) > 1);
     }
 }
 
 impl Block {
-    fn available(&self, budget: Budget, now: Time) -> u64 {
+    fn available(&self, budget: Budget, now: RunningTime) -> u64 {
         if self.terms.is_some_and(|(leased_under, end)| leased_under == budget && now < end) {
             self.remaining
         } else {
@@ -156,8 +161,8 @@ mod tests {
     use super::*;
 
     const BUDGET: Budget = Budget { items: 100, period: Millis::from_hours(1) };
-    const NOW: Time = Time(1_000);
-    const END: Time = Time(2_000);
+    const NOW: RunningTime = RunningTime(1_000);
+    const END: RunningTime = RunningTime(2_000);
 
     fn account(number: u64) -> BudgetAccount {
         BudgetAccount { source: BudgetSource::Key(KeyId([1; 16])), caller: Principal::Node(NodeId(number)) }
@@ -188,7 +193,7 @@ mod tests {
         let reserve = |budget, now| blocks.reserve(&[(account(1), budget)], 4, now);
         assert!(reserve(lower, NOW).is_none() && reserve(BUDGET, END).is_none());
         let failed_call = reserve(BUDGET, NOW).expect("enough");
-        blocks.add(&account(1), (BUDGET, Time(3_000)), 1);
+        blocks.add(&account(1), (BUDGET, RunningTime(3_000)), 1);
         drop(failed_call);
         assert_eq!(blocks.remaining(&account(1), BUDGET, END), 1, "nothing carries over to the next period");
     }
@@ -208,7 +213,7 @@ mod tests {
     #[test]
     fn blocks_of_past_periods_are_dropped() {
         let blocks = BudgetBlocks::default();
-        blocks.add(&account(0), (BUDGET, Time::NEVER), 1);
+        blocks.add(&account(0), (BUDGET, RunningTime(u64::MAX)), 1);
         blocks.add(&account(1), (BUDGET, END), 1);
         drop(blocks.lease_lock(&account(2)));
         let lease_lock = blocks.lease_lock(&account(3));

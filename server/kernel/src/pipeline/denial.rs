@@ -6,6 +6,7 @@ use policy::{Decision, Request, Settings};
 use state::State;
 use types::{Action, Binding, FrontEnd, NamespaceName, Principal, Reason, Refusal, ResourceKind, Scope};
 
+use super::authz::moment_at;
 use super::target::Target;
 
 const ADVICE: &str = "`chancery auth whoami` lists your roles, and an admin grants one with `chancery role grant`";
@@ -40,7 +41,7 @@ pub(crate) fn refusal(
     if let (Action::UseSharedKmipObject, Target::Key(_, key)) = (action, target) {
         return Refusal::not_found(ResourceKind::Key, key);
     }
-    let bindings = state.active_bindings(principal, &request.groups, request.context.now);
+    let bindings = state.active_bindings(principal, &request.groups, moment_at(state, request.context.now));
     // Every authenticated caller knows that the cluster exists, so "not found" would hide nothing.
     let is_cluster_wide = matches!(target, Target::Cluster | Target::Named(_) | Target::IdentityProvider(_));
     let is_visible = match principal {

@@ -94,9 +94,10 @@ pub(crate) fn set_age_header(headers: &mut HeaderMap, unsealed: &UnsealedNode) {
 pub(crate) fn set_caller_headers(headers: &mut HeaderMap, state: &State, caller: &Principal) {
     if let Principal::Operator(name) = caller
         && let Some(row) = state.operator(name)
-        && row.expires <= state.time().after(CREDENTIAL_EXPIRY_WARNING)
+        && row.expires.remaining(state.now()) <= CREDENTIAL_EXPIRY_WARNING
     {
-        headers.insert(const { HeaderName::from_static(CREDENTIAL_EXPIRY_HEADER) }, row.expires.0.into());
+        let expires = row.expires.time(state.now());
+        headers.insert(const { HeaderName::from_static(CREDENTIAL_EXPIRY_HEADER) }, expires.0.into());
     }
     // Count the enrolled agents, because the number of connected ones is lowest when they are all about to connect.
     if let Principal::Agent(_) = caller
@@ -127,7 +128,7 @@ mod tests {
     fn apply(state: &mut State, actor: Principal, command: Command) {
         let preconditions = matches!(actor, Principal::Operator(_)).then(|| state.preconditions(&command, Time::NEVER));
         let origin = RequestOrigin::default();
-        let proposal = Proposal { actor, at: START, request: None, preconditions, command, origin };
+        let proposal = Proposal { actor, at: START, uptime: None, request: None, preconditions, command, origin };
         let index = state.index() + 1;
         state.apply(&Entry { index, proposal }).reply.expect("command applies");
     }

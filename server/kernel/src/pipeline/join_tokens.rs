@@ -4,7 +4,8 @@ use transport::join_token::JoinToken;
 use types::{Principal, Reason, Refusal};
 
 use super::authn::{Caller, Credentials, join_token_caller};
-use crate::node::unsealed::{StateView, expiry_time};
+use crate::common::clock;
+use crate::node::unsealed::StateView;
 
 /// Authenticates a caller by its join token.
 ///
@@ -14,12 +15,13 @@ pub fn authenticate_join_token(state: &StateView, proof: &Credentials, text: &st
     let mut caller = join_token_caller(proof)?;
     let token = parse_join_token(text)?;
     let hash = crypto::hash::sha256(token.secret.expose());
+    let now = clock::now(state);
     let is_token_usable =
-        state.token(&token.id).is_some_and(|row| row.secret_hash == hash && state.is_token_usable(row, state.time()));
+        state.token(&token.id).is_some_and(|row| row.secret_hash == hash && state.is_token_usable(row, now));
     if is_token_usable {
         caller.credential = Some(audit::Text::sanitize(&format!("join-token:{}", token.id)));
     }
-    let enrolled = caller.spki.and_then(|spki| state.principal_by_spki(&spki, expiry_time(state)).ok());
+    let enrolled = caller.spki.and_then(|spki| state.principal_by_spki(&spki, now).ok());
     let enrolled = matches!(enrolled, Some(Principal::Node(_) | Principal::Agent(_)));
     if is_token_usable || enrolled { Ok(caller) } else { Err(token_rejected()) }
 }

@@ -94,7 +94,7 @@ fn account(state: &StateView, caller: &Caller, namespace: Option<&NamespaceName>
     }
     let has_role = !matches!(principal, Principal::Workload(_)) && {
         let groups = state.groups_of(principal, &caller.authentication.external_groups);
-        let bindings = state.active_bindings(principal, &groups, state.time());
+        let bindings = state.active_bindings(principal, &groups, state.now());
         bindings.iter().any(|binding| binding.scope.namespace().is_none_or(|name| name == namespace))
     };
     Some((namespace.clone(), caller.tenant(state, has_role.then_some(namespace))))

@@ -8,7 +8,6 @@ use types::id::LOGIN_NONCE_PREFIX;
 use types::{Action, IdentityProviderName, Principal};
 
 use crate::common::clock;
-use crate::node::unsealed::expiry_time;
 
 /// Verifies that an ID token allows a login at this cluster now.
 ///
@@ -21,7 +20,7 @@ pub fn verify_login(
     token: &str,
     user_info: Option<&Map<String, Value>>,
 ) -> Result<VerifiedUser, JwtRejection> {
-    let user = provider.verify_id_token(name, token, user_info, expiry_time(state))?;
+    let user = provider.verify_id_token(name, token, user_info, clock::now(state).wall)?;
     let cluster = state.cluster().ok_or("the cluster is not initialized")?;
     let own_prefix = ca::spki_hash(&cluster.spki).login_nonce_prefix();
     let is_foreign = |nonce: &String| nonce.starts_with(LOGIN_NONCE_PREFIX) && !nonce.starts_with(own_prefix.as_str());
@@ -51,7 +50,7 @@ pub(super) fn describe_rejected(
     let rejection = match action {
         Action::Login => verify_login(state, name, provider, token, None).err()?,
         Action::LoginWithRole => match UnverifiedJwt::parse(token)?.expires {
-            Some(expires) if expiry_time(state) < expires => note.unwrap_or("the role rejects it").into(),
+            Some(expires) if clock::now(state).wall < expires => note.unwrap_or("the role rejects it").into(),
             _ => JwtRejection::new("expired", "the token has expired or has no `exp`"),
         },
         Action::ReceiveSecurityEvent => match &provider.signals_audience {
@@ -60,7 +59,7 @@ pub(super) fn describe_rejected(
         },
         _ if provider.accepts_bearer_jwts => {
             let audience = state.cluster()?.id.audience();
-            provider.verify_user(name, token, &[audience.as_str()], expiry_time(state)).err()?
+            provider.verify_user(name, token, &[audience.as_str()], clock::now(state).wall).err()?
         }
         _ => JwtRejection::from("the identity provider does not accept bearer JWTs"),
     };

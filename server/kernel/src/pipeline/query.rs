@@ -25,7 +25,6 @@ use super::policy_time;
 use super::request::ApiRequest;
 use super::stream::MessageStream;
 use super::target::Target;
-use crate::common::clock::ClockReading;
 use crate::node::Node;
 use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{StateView, UnsealedNode};
@@ -318,7 +317,7 @@ async fn execute_with_options<T>(
     let stale = options.as_ref().is_ok_and(|options| options.stale) && query.consistency == Consistency::Linearizable;
     // Check before reading the state. A lease that arrives during a later wait says nothing about that state, which may
     // lack an acknowledged revocation.
-    let lease_on_arrival = (query.requires_lease || stale).then(|| unsealed.lease.check(ClockReading::now()));
+    let lease_on_arrival = (query.requires_lease || stale).then(|| unsealed.check_serving());
     let authn_result = read_and_authenticate(node, unsealed, &mut query, credentials, &options).await;
     let (mut caller, mut state, read_result) = authn_result.inspect_err(|refusal| {
         scope.count_authn_failure(credentials, refusal);
@@ -464,9 +463,9 @@ async fn execute_under_lease<T>(
 ) -> Result<(T, Detail), Refusal> {
     let Some(lease_on_arrival) = lease_on_arrival else { return query.request.execute(&context).await };
     lease_on_arrival?;
-    context.unsealed.lease.check(ClockReading::now())?;
+    context.unsealed.check_serving()?;
     let response = query.request.execute(&context).await?;
     // Check again, because the lease may have expired during execution.
-    context.unsealed.lease.check(ClockReading::now())?;
+    context.unsealed.check_serving()?;
     Ok(response)
 }

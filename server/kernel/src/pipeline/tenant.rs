@@ -26,9 +26,9 @@ impl Caller {
         .unwrap_or_else(|| Tenant::Principal(self.principal.clone()))
     }
 
-    /// Returns whether the caller holds the admin role at cluster time, itself or through a group.
+    /// Returns whether the caller holds the admin role, itself or through a group.
     pub fn is_admin(&self, state: &State) -> bool {
         matches!(self.principal, Principal::Operator(_) | Principal::User(_))
-            && state.holds_admin(&self.principal, &self.authentication.external_groups, state.time())
+            && state.holds_admin(&self.principal, &self.authentication.external_groups, state.now())
     }
 }

@@ -11,9 +11,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use types::{AgentName, Principal, Refusal};
 
-use crate::common::clock::ClockReading;
+use crate::common::clock;
 use crate::node::stream_wakers::StreamWakers;
-use crate::node::unsealed::{StateView, UnsealedNode, expiry_time};
+use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::query::QueryContext;
 use crate::pipeline::stream::MessageStream;
 
@@ -147,7 +147,7 @@ impl Schedule {
             }
             let lease_deadline = Instant::now() + LEASE_TIMEOUT;
             while self.heartbeat.is_some() {
-                let lease = self.unsealed.upgrade()?.lease.check(ClockReading::now());
+                let lease = self.unsealed.upgrade()?.check_serving();
                 match lease {
                     Ok(()) => break,
                     Err(refusal) if Instant::now() >= lease_deadline => return Some(Err(refusal.into())),
@@ -176,7 +176,7 @@ impl Schedule {
         // No change announces the expiry of an enrollment.
         if let Some(name) = &self.agent {
             let expires = state.agent(name).filter(|row| row.revoked.is_none()).map(|row| row.expires);
-            let remaining = expires.map_or(Duration::ZERO, |time| time.since(expiry_time(&state)).to_std());
+            let remaining = expires.map_or(Duration::ZERO, |expires| expires.remaining(clock::now(&state)).to_std());
             has_changed |= remaining.is_zero();
             self.recheck_due = self.recheck_due.min(now + remaining.min(RECHECK_INTERVAL_MAX) + TIMER_RESOLUTION);
         }

@@ -26,7 +26,8 @@ pub fn step_to_wire(step: &ApprovalStep) -> wire::Step {
 
 /// Converts an approval, with the signatures that are still valid. Only one small request is included.
 pub fn to_wire(state: &State, id: Revision, row: &PendingChange) -> wire::Approval {
-    let valid_signatures = state.valid_signatures(row, state.time());
+    let now = state.now();
+    let valid_signatures = state.valid_signatures(row, now);
     let signature = |(operator, signature): (&types::OperatorName, &state::rows::Signature)| wire::Signature {
         operator: format!("operators/{operator}"),
         sign_time: timestamp(signature.at),
@@ -44,14 +45,14 @@ pub fn to_wire(state: &State, id: Revision, row: &PendingChange) -> wire::Approv
             .collect(),
         step_count: row.step_count,
         completed_steps: row.completed,
-        requester_counts: state.requester_counts(row, state.time()),
+        requester_counts: state.requester_counts(row, now),
         plan: row.is_plan,
         change_sha256: row.signed_hash().to_vec(),
         reset_index: row.reset.map_or(0, |reset| reset.0),
         requester: row.requester.to_string(),
-        create_time: timestamp(row.requested_at),
-        expire_time: timestamp(State::approval_expiry(row)),
-        required_approvals: state.required_signatures(row, state.time()),
+        create_time: timestamp(row.requested_at.time(now)),
+        expire_time: timestamp(row.expires().time(now)),
+        required_approvals: state.required_signatures(row, now),
         signatures: valid_signatures.map(signature).collect(),
     }
 }

@@ -12,23 +12,24 @@ use crate::limits;
 /// Converts an operator to wire form.
 #[must_use]
 pub fn operator(state: &State, name: &OperatorName, row: &rows::Operator) -> wire::Operator {
+    let now = state.now();
     wire::Operator {
         name: format!("operators/{name}"),
         spki_sha256: row.spki.to_hex(),
         enroll_time: timestamp(row.enrolled),
-        expire_time: timestamp(row.expires),
+        expire_time: timestamp(row.expires.time(now)),
         revoked: row.revoked.is_some(),
         etag: etag(state, row.revision),
-        suspension_end_time: state.suspension_end(&Principal::Operator(name.clone()), state.time()).and_then(timestamp),
+        suspension_end_time: state.suspension_end(&Principal::Operator(name.clone()), now).and_then(timestamp),
         recovery: state.recovery(name).map(|recovery| wire::Recovery {
-            recover_time: timestamp(recovery.at),
+            recover_time: timestamp(recovery.at.time(now)),
             node: recovery.seal_proof.node.0,
             slot: recovery.seal_proof.slot,
             unseal_method: recovery.seal_proof.description.clone(),
             granted_by: recovery.marked_by.as_ref().map(|name| format!("operators/{name}")).unwrap_or_default(),
         }),
         remaining_access: None,
-        expired: row.expires <= state.time(),
+        expired: row.expires.has_passed(now),
     }
 }
 
@@ -40,7 +41,7 @@ pub fn binding(state: &State, binding: &Binding) -> wire::Binding {
         principal: binding.principal.to_string(),
         role: binding.role.to_string(),
         scope: binding.scope.to_string(),
-        expire_time: grant.and_then(|row| row.expires).and_then(timestamp),
+        expire_time: grant.and_then(|row| row.expires).and_then(|end| timestamp(end.time(state.now()))),
         budget: grant.and_then(|row| row.budget).map(budget),
         etag: grant.map(|row| etag(state, row.revision)).unwrap_or_default(),
     }

@@ -19,12 +19,12 @@ pub fn receipt(receipt: &ErasureReceipt<'_>) -> wire::DestructionReceipt {
     };
     wire::DestructionReceipt {
         versions: receipt.destruction.versions.clone(),
-        destroy_time: timestamp(receipt.destruction.at),
+        destroy_time: timestamp(receipt.destruction.at.wall),
         index: receipt.revision.0,
         erase_due_time: timestamp(receipt.due),
         nodes: receipt.nodes.iter().map(node).collect(),
         erased: receipt.is_complete(),
-        backup_cutoff_time: timestamp(receipt.destruction.at),
+        backup_cutoff_time: timestamp(receipt.destruction.at.wall),
         root_epoch: receipt.destruction.root_epoch,
         destination_state: wire::DestinationState::Unspecified.into(),
         destination_due_time: None,

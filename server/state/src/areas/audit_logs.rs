@@ -125,10 +125,26 @@ pub(crate) fn close(ctx: &mut ApplyContext<'_>, node: NodeId, copied: Head, caus
     let report = ctx.state.report(node);
     let committed_size = report.map_or(0, |report| report.audit_size).max(head.size);
     let admitted = ctx.state.node(node).map_or(ctx.now, |row| row.admitted);
-    let last_seen = report.map_or(admitted, |report| report.last_seen);
+    let last_seen = report.map_or(admitted, |report| report.at).time(ctx.now);
     let closed = ClosedLog { head, committed_size, last_seen, cause };
     ctx.state.put_audit_log(log, AuditLog { closed: Some(closed), ..row });
+    note_size(ctx, log);
     closed
+}
+
+/// Notes the committed size of a log if it has grown, so that retention can tell how old its records are.
+pub(crate) fn note_size(ctx: &mut ApplyContext<'_>, log: LogName) {
+    let row = ctx.state.audit_log_table().get(&log);
+    let size = match (log, row.and_then(|row| row.closed)) {
+        (LogName::Cluster, _) => ctx.state.audit_frontier().size(),
+        (LogName::Node(_), Some(closed)) => closed.head.size,
+        (LogName::Node(node), None) => ctx.state.report(node).map_or(0, |report| report.audit_size),
+    };
+    if size > row.and_then(|row| row.sizes.last()).map_or(0, |(_, size)| *size) {
+        let mut row = ctx.state.audit_log(log);
+        row.push_size(size, ctx.now.running);
+        ctx.state.put_audit_log(log, row);
+    }
 }
 
 /// Closes all nodes' logs at the start of a new generation, whose only node has them up to the heads in `copies`. Logs
@@ -220,9 +236,9 @@ fn record_delivered(ctx: &mut ApplyContext<'_>, sink: &str, delivered: &BTreeMap
     }
     let others = ctx.state.audit_sink_table().iter().filter(|(name, _)| name.as_str() != sink);
     let mut others: Vec<_> = others.map(|(name, row)| (row.updated, name.clone())).collect();
-    others.sort();
+    others.sort_by_key(|(updated, _)| updated.running);
     for (newer, (updated, name)) in others.into_iter().rev().enumerate() {
-        if newer.saturating_add(1) >= AUDIT_SINKS_MAX || ctx.state.time_since(updated) > AUDIT_SINK_IDLE_MAX {
+        if newer.saturating_add(1) >= AUDIT_SINKS_MAX || updated.at_least(AUDIT_SINK_IDLE_MAX).has_passed(ctx.now) {
             ctx.state.remove_audit_sink(&name);
         }
     }
@@ -262,7 +278,7 @@ fn record_lost(ctx: &mut ApplyContext<'_>, log: LogName, ranges: &[LostRange]) -
 
 fn record_unsynced(ctx: &mut ApplyContext<'_>, log: LogName, index: u64) -> HandlerResult {
     let mut row = ctx.state.audit_log(log);
-    if row.unsynced.insert(index, ctx.now).is_none() {
+    if row.unsynced.insert(index, ctx.now.wall).is_none() {
         if row.unsynced.len() > AUDIT_LOST_RANGES_MAX {
             row.unsynced.pop_first();
         }

@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 
 use types::budget::Disclosure;
-use types::{Binding, Budget, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Scope, Time};
+use types::{
+    Binding, Budget, KeyName, Millis, Moment, NamespaceName, NodeId, Principal, Reason, Refusal, RunningTime, Scope,
+};
 
 use super::context::{ApplyContext, HandlerResult, refuse};
 use crate::limits::{BUDGET_PRUNE_DELAY, BUDGET_PRUNE_ROWS_MAX, USAGE_BLOCK_DIVISOR};
@@ -36,7 +38,7 @@ impl State {
     ) -> Vec<(BudgetAccount, Budget)> {
         let row = key.and_then(|key| self.key(namespace, key));
         let account = |source| BudgetAccount { source, caller: caller.clone() };
-        let bindings = || self.active_bindings(caller, &self.groups_of(caller, external_groups), self.time());
+        let bindings = || self.active_bindings(caller, &self.groups_of(caller, external_groups), self.now());
         let applies = |binding: &Binding| {
             Disclosure::of_role(binding.role) == Some(disclosure) && covers(&binding.scope, namespace, key.zip(row))
         };
@@ -74,14 +76,14 @@ impl State {
                 (BudgetSource::Grant(binding), Some(_)) => covers(&binding.scope, namespace, key),
             };
             let budget = applies.then(|| self.budget(&account.source))??;
-            row.is_running(budget, self.time()).then(|| (account, BudgetPeriod { budget, ..row.clone() }))
+            row.is_running(budget, self.now()).then(|| (account, BudgetPeriod { budget, ..row.clone() }))
         })
     }
 
     /// Returns how many items of `budget` are not leased to any node in the account's running period.
     #[must_use]
     pub fn unleased_items(&self, account: &BudgetAccount, budget: Budget) -> u64 {
-        let running = self.budget_period_table().get(account).filter(|row| row.is_running(budget, self.time()));
+        let running = self.budget_period_table().get(account).filter(|row| row.is_running(budget, self.now()));
         budget.items.saturating_sub(running.map_or(0, |row| row.leased))
     }
 
@@ -119,11 +121,8 @@ impl State {
     /// Returns whether a period ended long enough ago to be removed. Waiting lets one entry remove many.
     #[must_use]
     pub fn is_budget_prune_due(&self) -> bool {
-        self.indexes()
-            .budgets
-            .ends
-            .get_min()
-            .is_some_and(|(end, _)| end.after(BUDGET_PRUNE_DELAY) <= self.earliest_time())
+        let first = self.indexes().budgets.ends.get_min();
+        first.is_some_and(|(end, _)| end.after(BUDGET_PRUNE_DELAY) <= self.now().running)
     }
 
     /// Returns a budget that the binding had in a period that is still stored. The binding may no longer exist.
@@ -152,12 +151,12 @@ impl State {
         }
         self.find_namespace(namespace)?;
         let stored = self.budget_period_table().get(account);
-        let period = match stored.filter(|row| row.is_running(budget, self.time())) {
+        let period = match stored.filter(|row| row.is_running(budget, self.now())) {
             Some(running) => BudgetPeriod { budget, ..running.clone() },
-            None => BudgetPeriod { namespace: namespace.clone(), start: self.time(), budget, leased: 0 },
+            None => BudgetPeriod { namespace: namespace.clone(), start: self.now(), budget, leased: 0 },
         };
         if period.leased.saturating_add(min_items) > budget.items {
-            return Err(exhausted(account, &period));
+            return Err(exhausted(account, &period, self.now()));
         }
         if stored.is_none() {
             self.check_rotation_memory(namespace)?;
@@ -184,7 +183,12 @@ pub(crate) fn lease(ctx: &mut ApplyContext<'_>, node: NodeId, lease: &BudgetLeas
 }
 
 /// Takes back items that a node has leased and will not use, unless their period has been replaced.
-pub(crate) fn take_back(ctx: &mut ApplyContext<'_>, account: &BudgetAccount, end: Time, items: u64) -> HandlerResult {
+pub(crate) fn take_back(
+    ctx: &mut ApplyContext<'_>,
+    account: &BudgetAccount,
+    end: RunningTime,
+    items: u64,
+) -> HandlerResult {
     let Some(row) = ctx.state.budget_period_table().get(account).filter(|row| row.end() == end).cloned() else {
         return refuse(Reason::Conflict, "the budget's period has ended");
     };
@@ -197,8 +201,8 @@ pub(crate) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
     if !ctx.state.is_budget_prune_due() {
         return refuse(Reason::NotDue, "no budget period is due for removal");
     }
-    let now = ctx.state.earliest_time();
-    let ended = ctx.state.indexes().budgets.ends.iter().take_while(|(end, _)| *end <= now);
+    let now = ctx.now;
+    let ended = ctx.state.indexes().budgets.ends.iter().take_while(|(end, _)| *end <= now.running);
     let ended: Vec<BudgetAccount> = ended.take(BUDGET_PRUNE_ROWS_MAX).map(|(_, account)| account.clone()).collect();
     for account in ended {
         let current = ctx.state.budget_period_table().get(&account).cloned().zip(ctx.state.budget(&account.source));
@@ -228,7 +232,7 @@ fn covers(scope: &Scope, namespace: &NamespaceName, key: Option<(&KeyName, &kms:
 }
 
 /// Does not name the key, which the caller may know only by an alias or a ciphertext (invariant 10).
-fn exhausted(BudgetAccount { source, caller }: &BudgetAccount, period: &BudgetPeriod) -> Refusal {
+fn exhausted(BudgetAccount { source, caller }: &BudgetAccount, period: &BudgetPeriod, now: Moment) -> Refusal {
     let (owner, command) = match source {
         BudgetSource::Key(_) => (format!("the key gives `{caller}`"), "key update --budget"),
         BudgetSource::Grant(binding) => {
@@ -237,7 +241,7 @@ fn exhausted(BudgetAccount { source, caller }: &BudgetAccount, period: &BudgetPe
         BudgetSource::SharedKey(_) => ("all callers of the key share".to_owned(), "key update --shared-budget"),
     };
     // Times are shown in whole seconds, so round up.
-    let renewal: Time = period.end().after(Millis(999));
+    let renewal = period.end_time(now).after(Millis(999));
     let wait = if period.leased == 0 { String::new() } else { format!("wait until it renews at {renewal}, ") };
     let message = format!(
         "the call exceeds the budget of {} items that {owner}: {wait}send fewer items, or ask an admin to raise it \

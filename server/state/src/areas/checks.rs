@@ -1,7 +1,7 @@
 //! Validation and limit checks shared by several handlers.
 
 use kms::{Algorithm, RotationCause, WrappedMaterial};
-use types::{Millis, NamespaceName, Principal, Reason, Refusal, SpkiHash, Time};
+use types::{EarlierDeadline, Millis, Moment, NamespaceName, Principal, Reason, Refusal, SpkiHash, Time};
 
 use crate::limits::{
     DESTROYED_KEY_RETENTION, ENROLLMENT_TTL_MAX, ENTRIES_QUOTA_DEFAULT, FETCH_ERROR_BYTES_MAX, KEYS_QUOTA_DEFAULT,
@@ -9,7 +9,7 @@ use crate::limits::{
 };
 use crate::store::State;
 
-/// Tolerance added to the maximum TTL when a deadline is validated. Cluster time can lag the clock that computed the
+/// Tolerance added to the maximum TTL when a deadline is validated. Wall time can lag the clock that computed the
 /// deadline by one node report interval, and clocks are slightly skewed.
 pub(crate) const CLOCK_SLACK: Millis = Millis::from_secs(300);
 
@@ -23,23 +23,23 @@ const WRAPPED_BYTES_MAX: usize = 1_024;
 const MATERIAL_BYTES_MAX: usize =
     crypto::LockedBytes::BYTES_MAX + crypto::wrap::OVERHEAD_BYTES + kms::wrapping::KEY_SET_PREFIX_BYTES;
 
-/// Checks that `expires` is in the future, and at most `max_ttl` (plus slack) from now.
-pub(crate) fn deadline(what: &str, expires: Time, now: Time, max_ttl: Millis) -> Result<(), Refusal> {
-    if expires <= now {
+/// Checks that `expires` is in the future, and at most `max_ttl` (plus slack) from now. Returns the deadline to store.
+pub(crate) fn deadline(what: &str, expires: Time, now: Moment, max_ttl: Millis) -> Result<EarlierDeadline, Refusal> {
+    if expires <= now.wall {
         let message = format!("{what} cannot expire at {expires}, which is in the past: choose a later time");
         return Err(Refusal::new(Reason::InvalidArgument, message));
     }
-    if expires > now.after(max_ttl).after(CLOCK_SLACK) {
+    if expires > now.wall.after(max_ttl).after(CLOCK_SLACK) {
         return Err(Refusal::new(
             Reason::LimitExceeded,
             format!("{what} can last at most {max_ttl}: choose an earlier time"),
         ));
     }
-    Ok(())
+    Ok(now.until(expires))
 }
 
 /// Checks the expiry of an operator's or agent's enrollment.
-pub(crate) fn enrollment_expiry(expires: Time, now: Time) -> Result<(), Refusal> {
+pub(crate) fn enrollment_expiry(expires: Time, now: Moment) -> Result<EarlierDeadline, Refusal> {
     deadline("an enrollment", expires, now, ENROLLMENT_TTL_MAX)
 }
 
@@ -225,15 +225,6 @@ pub(crate) fn quota(state: &State, namespace: &NamespaceName, kind: Quota) -> Re
     Err(Refusal::new(Reason::LimitExceeded, message))
 }
 
-/// Checks that no clock jump is pending or unconfirmed, so that cluster time can trigger irreversible actions.
-pub(crate) fn no_clock_jump(state: &State) -> Result<(), Refusal> {
-    if state.pending_clock_jump().is_none() && state.unconfirmed_clock_jump().is_none() {
-        return Ok(());
-    }
-    let message = "cluster time jumped forward: destructions are paused until an admin confirms the jump";
-    Err(Refusal::new(Reason::NotDue, message))
-}
-
 #[cfg(test)]
 mod tests {
     use kms::key::ChangeStamp;
@@ -243,7 +234,7 @@ mod tests {
     use super::*;
     use crate::model::{Namespace, NamespaceLifecycle, NamespaceSettings};
 
-    const AT: ChangeStamp = ChangeStamp { now: Time(1), revision: Revision(1) };
+    const AT: ChangeStamp = ChangeStamp { now: Moment::start(Time(1)), revision: Revision(1) };
 
     /// Returns a state with the named keys, each with three versions.
     fn state_with_keys(keys: &[&str]) -> State {
@@ -357,7 +348,9 @@ mod tests {
     fn deadline_must_be_in_future_within_limit() {
         let now = Time(1_000_000);
         let max_ttl = Millis(5_000);
-        let check = |expires| deadline("it", Time(expires), now, max_ttl).map_err(|refusal| refusal.reason);
+        let check = |expires| {
+            deadline("it", Time(expires), Moment::start(now), max_ttl).map(drop).map_err(|refusal| refusal.reason)
+        };
         assert_eq!(check(1_000_000), Err(Reason::InvalidArgument));
         assert_eq!(check(1_000_001), Ok(()));
         assert_eq!(check(1_005_000 + CLOCK_SLACK.0), Ok(()));

@@ -1,7 +1,7 @@
 //! The context that a handler runs in: the state, the actor, and the details for the audit record.
 
 use audit::Detail;
-use types::{NamespaceName, Principal, Reason, Refusal, Revision, Time};
+use types::{Moment, NamespaceName, Principal, Reason, Refusal, Revision};
 
 use super::values::Values;
 use crate::model::{Effect, Reply};
@@ -16,11 +16,8 @@ pub(crate) struct ApplyContext<'a> {
     pub(crate) actor: &'a Principal,
     /// The principal that asked for the change: the actor, or the requester of the plan that it executes.
     pub(crate) requester: &'a Principal,
-    /// Cluster time, against which deadlines are checked.
-    pub(crate) now: Time,
-    /// The leader's clock, or cluster time if that is later. Unlike cluster time, it advances while half of the nodes
-    /// are offline.
-    pub(crate) leader_time: Time,
+    /// The time of this entry.
+    pub(crate) now: Moment,
     /// The entry's log index, which becomes the revision of everything it changes.
     pub(crate) revision: Revision,
     pub(crate) effects: Vec<Effect>,

@@ -3,7 +3,7 @@
 use types::action::Oversight;
 use types::{
     AcmeAccountId, Action, AgentName, IdentityProviderName, NamespaceName, NodeId, OperatorName, Principal, Revision,
-    Time, TokenId,
+    TokenId,
 };
 
 use crate::model::Proposal;
@@ -38,7 +38,7 @@ impl<'a> Description<'a> {
     }
 
     /// Returns whether `proposal`, whose command this describes, needs approval (invariant 17).
-    pub(crate) fn needs_approval(&self, state: &State, proposal: &Proposal, leader_time: Time) -> bool {
+    pub(crate) fn needs_approval(&self, state: &State, proposal: &Proposal) -> bool {
         if state.approval_rules().is_none() || !is_governed(&proposal.actor) || !self.action.needs_approval() {
             return false;
         }
@@ -47,7 +47,7 @@ impl<'a> Description<'a> {
             && proposal.origin.is_delegated
             && !state.weakens_budget(&proposal.command)
             && namespace.is_some_and(|row| !row.settings.require_approval);
-        let ctx = ApprovalContext { state, actor: &proposal.actor, leader_time };
+        let ctx = ApprovalContext { state, actor: &proposal.actor };
         !is_delegated && !self.exemption.as_ref().is_some_and(|is_exempt| is_exempt(&ctx))
     }
 }
@@ -166,13 +166,12 @@ const fn is_governed(actor: &Principal) -> bool {
 pub(crate) struct ApprovalContext<'a> {
     pub(crate) state: &'a State,
     pub(crate) actor: &'a Principal,
-    pub(crate) leader_time: Time,
 }
 
 impl ApprovalContext<'_> {
     pub(crate) fn is_approver(&self, name: &OperatorName) -> bool {
         self.state.is_admin(name)
-            && self.state.check_credential(&Principal::Operator(name.clone()), self.leader_time).is_ok()
+            && self.state.check_credential(&Principal::Operator(name.clone()), self.state.now()).is_ok()
     }
 }
 

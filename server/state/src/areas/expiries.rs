@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use ca::federation::parse_bundle;
 use ca::keys::last_expiry;
 use ca::{Serial, TrustSource};
-use types::{Action, Binding, Millis, NamespaceName, Time, TokenId};
+use types::{Action, Binding, Millis, Moment, NamespaceName, Time, TokenId};
 
 use crate::limits::CREDENTIAL_EXPIRY_WARNING;
-use crate::model::AccessTokenKind;
+use crate::model::{AccessTokenKind, NamespaceLifecycle};
 use crate::store::State;
 
 /// Maximum number of items of one kind that get a warning of their own.
@@ -226,21 +226,22 @@ impl State {
     /// Returns everything in the state that a person must renew, whether or not it is due. It reads every agent and
     /// token, so call it on a blocking thread.
     #[must_use]
-    pub fn expiries(&self, now: Time) -> Vec<Expiry> {
+    pub fn expiries(&self, now: Moment) -> Vec<Expiry> {
         let mut items = self.token_expiries(now);
         let mut add = |kind: ExpiryKind, name: &dyn std::fmt::Display, at: Option<Time>| {
             items.extend(at.map(|at| Expiry::new(kind, name.to_string(), at)));
         };
         let operators = || self.operator_table().iter().filter(|(_, row)| row.revoked.is_none());
         let admins = operators().filter(|(name, _)| self.is_admin(name));
-        add(ExpiryKind::LastAdmin, &"", admins.map(|(_, row)| row.expires).max());
+        add(ExpiryKind::LastAdmin, &"", admins.map(|(_, row)| row.expires.time(now)).max());
         for (name, row) in operators() {
-            add(ExpiryKind::Operator, name, Some(row.expires));
+            add(ExpiryKind::Operator, name, Some(row.expires.time(now)));
         }
         // An attested agent enrolls again by itself.
         for (name, row) in self.agent_table().iter().filter(|(_, row)| row.revoked.is_none() && row.admission.is_none())
         {
-            add(ExpiryKind::Agent, name, Some(row.expires).filter(|at| at.since(now) <= CREDENTIAL_EXPIRY_WARNING));
+            let is_overdue = row.expires.remaining(now) <= CREDENTIAL_EXPIRY_WARNING;
+            add(ExpiryKind::Agent, name, is_overdue.then(|| row.expires.time(now)));
         }
         for (name, row) in self.attestors() {
             if let TrustSource::Roots(machines) = &row.attestor.trust_source {
@@ -256,7 +257,7 @@ impl State {
             add(
                 ExpiryKind::FederatedBundle,
                 name,
-                at.filter(|at| !is_fetched || at.since(now) <= FETCHED_BUNDLE_WARNING),
+                at.filter(|at| !is_fetched || at.since(now.wall) <= FETCHED_BUNDLE_WARNING),
             );
         }
         let sync = self.external_authorities().and_then(|row| row.sync.as_ref());
@@ -279,7 +280,7 @@ impl State {
     pub fn resource_expiries(
         &self,
         scope: Option<&NamespaceName>,
-        now: Time,
+        now: Moment,
         end: Time,
         max: usize,
         may_list: &dyn Fn(Option<&NamespaceName>, ExpiryKind) -> bool,
@@ -290,7 +291,7 @@ impl State {
         };
         let indexes = self.indexes();
         let certificates = self
-            .certificates_by_expiry(scope, Some((now, Serial::MIN)))
+            .certificates_by_expiry(scope, Some((now.wall, Serial::MIN)))
             .take_while(|(_, row)| row.not_after < end)
             .filter(|(_, row)| row.revocation.is_none() && !self.is_certificate_renewed(row))
             .filter_map(|(serial, row)| {
@@ -298,33 +299,40 @@ impl State {
                 let name = format_args!("namespaces/{}/certificates/{}{subject}", row.namespace, serial.to_hex());
                 item(ExpiryKind::Certificate, Some(&row.namespace), row.not_after, name)
             });
-        let entries = indexes.entry_expiries.iter().skip_while(|(at, ..)| *at <= now).filter_map(|(at, ns, name)| {
-            item(ExpiryKind::Entry, Some(ns), *at, format_args!("namespaces/{ns}/entries/{name}"))
+        let entries = indexes.entry_expiries.iter().filter_map(|(_, ns, name)| {
+            let at = self.entry(ns, name)?.deadline().filter(|end| !end.has_passed(now))?.time(now);
+            item(ExpiryKind::Entry, Some(ns), at, format_args!("namespaces/{ns}/entries/{name}"))
         });
-        let bindings = indexes.binding_expiries.iter().filter_map(|(at, Binding { principal, role, scope })| {
-            item(ExpiryKind::RoleBinding, scope.namespace(), *at, format_args!("{role} of {principal} in {scope}"))
+        let bindings = indexes.binding_expiries.iter().filter_map(|(_, binding)| {
+            let at = self.role_grant(binding)?.expires.filter(|end| !end.has_passed(now))?.time(now);
+            let Binding { principal, role, scope } = binding;
+            item(ExpiryKind::RoleBinding, scope.namespace(), at, format_args!("{role} of {principal} in {scope}"))
         });
-        let keys = indexes.key_destructions.iter().filter_map(|(at, id)| {
+        let keys = indexes.key_destructions.iter().filter_map(|(_, id)| {
+            let (ns, name, key) = self.key_by_id(id)?;
+            let at = key.scheduled_destruction?.due.time(now);
+            item(ExpiryKind::KeyDestruction, Some(ns), at, format_args!("namespaces/{ns}/keys/{name}"))
+        });
+        let versions = indexes.version_destructions.iter().filter_map(|(_, id, number)| {
             let (ns, name, _) = self.key_by_id(id)?;
-            item(ExpiryKind::KeyDestruction, Some(ns), *at, format_args!("namespaces/{ns}/keys/{name}"))
+            let at = self.key_version(id, *number)?.scheduled_destruction()?.due.time(now);
+            item(ExpiryKind::KeyDestruction, Some(ns), at, format_args!("namespaces/{ns}/keys/{name} v{number}"))
         });
-        let versions = indexes.version_destructions.iter().filter_map(|(at, id, number)| {
-            let (ns, name, _) = self.key_by_id(id)?;
-            item(ExpiryKind::KeyDestruction, Some(ns), *at, format_args!("namespaces/{ns}/keys/{name} v{number}"))
+        let namespaces = indexes.namespace_destructions.iter().filter_map(|(_, ns)| {
+            let NamespaceLifecycle::DestroyScheduled(scheduled) = self.namespace(ns)?.lifecycle else { return None };
+            item(ExpiryKind::NamespaceDestruction, Some(ns), scheduled.due.time(now), format_args!("namespaces/{ns}"))
         });
-        let namespaces = indexes.namespace_destructions.iter().filter_map(|(at, ns)| {
-            item(ExpiryKind::NamespaceDestruction, Some(ns), *at, format_args!("namespaces/{ns}"))
-        });
-        let exceptions = self.exceptions().filter(|(_, row)| now < row.value.expires).filter_map(|(name, row)| {
-            item(ExpiryKind::ComplianceException, None, row.value.expires, format_args!("{name}"))
-        });
+        let exceptions =
+            self.exceptions().filter(|(_, row)| !row.expires().has_passed(now)).filter_map(|(name, row)| {
+                item(ExpiryKind::ComplianceException, None, row.expires().time(now), format_args!("{name}"))
+            });
         let expiring = certificates.take(max).chain(entries.take(max)).chain(bindings.take(max)).chain(exceptions);
         expiring.chain(keys.take(max)).chain(versions.take(max)).chain(namespaces.take(max)).collect()
     }
 
     /// Returns the secret IDs, fixed tokens and SCIM tokens that have not been replaced. A token counts as replaced
     /// once its holder gets another of its kind during the warning. One from before that may serve another program.
-    fn token_expiries(&self, now: Time) -> Vec<Expiry> {
+    fn token_expiries(&self, now: Moment) -> Vec<Expiry> {
         let mut by_holder = BTreeMap::<_, Vec<_>>::new();
         for (id, row) in self.access_token_table().iter().filter(|(_, row)| row.is_kept_after_expiry()) {
             by_holder.entry((row.grant.kind(), &row.grant.principal)).or_default().push((*id, row));
@@ -337,17 +345,17 @@ impl State {
                 AccessTokenKind::Certificate => ExpiryKind::KmipCertificate,
                 _ => ExpiryKind::FixedToken,
             };
-            let newest = rows.iter().map(|(_, row)| row.created).max().unwrap_or(Time::EPOCH);
+            let newest = rows.iter().map(|(_, row)| row.created).max_by_key(|at| at.running).unwrap_or_default();
             for (id, row) in rows {
                 // Vault's clients renew a periodic token long before the last tenth of its period.
                 let lead = row.period().map_or(CREDENTIAL_EXPIRY_WARNING, |period| Millis(period.0 / 10));
-                let at = row.expires();
-                let warn_from = row.expires().before(lead.min(CREDENTIAL_EXPIRY_WARNING));
-                let is_replaced = row.created < newest && warn_from <= newest;
-                let has_served = at.since(row.created) <= BOOTSTRAP_TTL_MAX
+                let at = row.expires().time(now);
+                let warn_from = at.before(lead.min(CREDENTIAL_EXPIRY_WARNING));
+                let is_replaced = row.created.running < newest.running && warn_from <= newest.time(now);
+                let has_served = row.expires().running().since(row.created.running) <= BOOTSTRAP_TTL_MAX
                     && kind == ExpiryKind::SecretId
                     && self.has_active_children(id, now);
-                if !is_replaced && !has_served && (row.period().is_none() || warn_from <= now) {
+                if !is_replaced && !has_served && (row.period().is_none() || warn_from <= now.wall) {
                     items.push(Expiry { warn_from, token: Some(id), ..Expiry::new(kind, holder.to_string(), at) });
                 }
             }

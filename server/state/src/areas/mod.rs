@@ -17,7 +17,7 @@ mod audit_logs;
 pub(crate) mod backup;
 mod budgets;
 mod checks;
-mod cluster;
+pub(crate) mod cluster;
 pub(crate) mod compromise;
 pub(crate) mod context;
 pub(crate) mod creators;
@@ -38,9 +38,9 @@ mod values;
 use self::context::{ApplyContext, HandlerResult};
 use self::description::Description;
 use crate::model::{
-    AccessTokenCommand, AcmeCommand, ApprovalCommand, AuditCommand, AuthorityCommand, CertificateCommand,
-    ClusterCommand, Command, CompromiseCommand, Durability, JoinTokenCommand, KeyCommand, NodeCommand, OperatorCommand,
-    PeerUnsealCommand, Proposal, Reply, RootKeyCommand, SubjectCommand, UsageCommand,
+    AccessTokenCommand, AcmeCommand, ApprovalCommand, AuditCommand, AuthorityCommand, CertificateCommand, Command,
+    CompromiseCommand, Durability, JoinTokenCommand, KeyCommand, NodeCommand, OperatorCommand, PeerUnsealCommand,
+    Proposal, Reply, RootKeyCommand, SubjectCommand, UsageCommand,
 };
 use types::{Action, NodeId, Reason, Refusal};
 
@@ -67,8 +67,7 @@ impl Command {
             )
             | Self::PeerUnseal(PeerUnsealCommand::CancelGrant { node }) => *node == proposer,
             // The node has the root key, so we trust its claim that it verified the operator's seal secret.
-            Self::Operator(OperatorCommand::Recover { seal_proof, .. })
-            | Self::Cluster(ClusterCommand::RecoverTime(seal_proof)) => seal_proof.node == proposer,
+            Self::Operator(OperatorCommand::Recover { seal_proof, .. }) => seal_proof.node == proposer,
             // Any node prunes the audit logs that it keeps when its own disk fills, and returns items of budgets.
             Self::Audit(_) | Self::Usage(UsageCommand::ReturnBudget(..)) => true,
             // The node has authorized the encryption that needs these keys. They replace no key or tombstone.
@@ -167,17 +166,13 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, proposal: &Proposal) -> HandlerR
     let command = &proposal.command;
     compromise::exposure::check_not_exposed(ctx.state, command)?;
     let before = creators::AccessTables::of(ctx.state);
-    let time = ctx.now;
     let mut reply = identity::shared_agents::guard(ctx, command, |ctx| {
         pki::subordinates::guard(ctx, command, |ctx| run_handler(ctx, command))
     })?;
     if let Command::Operator(OperatorCommand::EnsureRevoked { name, with_secrets }) = command {
         reply = Reply::Count(if *with_secrets { creators::revoke_secrets(ctx, name) } else { 0 });
     }
-    // Setting time back rewrites rows, but its actor grants nothing. A restore also adds and removes some.
-    if ctx.now >= time || matches!(command, Command::Cluster(ClusterCommand::OpenGeneration(_))) {
-        creators::record(ctx, &before, proposal);
-    }
+    creators::record(ctx, &before, proposal);
     if matches!(command, Command::RootKey(RootKeyCommand::Activate { .. })) {
         compromise::root_key_activated(ctx);
     }

@@ -36,7 +36,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &MountCommand) -> Handl
             let namespace = namespace.clone();
             let kind = kind.clone();
             let settings = settings.clone();
-            (path, None, Some(Mount { id, namespace, kind, settings, created: ctx.now, revision: ctx.revision }))
+            (path, None, Some(Mount { id, namespace, kind, settings, created: ctx.now.wall, revision: ctx.revision }))
         }
         MountCommand::Update { path, settings } => {
             let old = find(ctx.state, path)?;

@@ -1,16 +1,16 @@
 //! The entry point of the state machine. Read this file first.
 //!
 //! [`State::apply`] is deterministic: the time, actor, request ID, generated IDs and wrapped keys are all in the log
-//! entry, and deadlines are checked against cluster time. An entry goes through six steps: detect a retry, check its
+//! entry, and deadlines are checked against the replicated time, which each entry advances first. It then goes through six steps: detect a retry, check its
 //! version and actor, check its preconditions, check approvals, run its handler, and append its audit record. A
-//! refused entry changes only the idempotency table and the audit log.
+//! refused entry changes only the time, the idempotency table and the audit log.
 //!
 //! Authorization is not done here. The `policy` crate does it before the entry is proposed, and this module only checks
 //! that the revisions it read are still current.
 
 use audit::{Detail, Event, LogName};
 use types::approvals::at_step;
-use types::{Reason, Refusal, Revision};
+use types::{Moment, Reason, Refusal, Revision};
 
 use super::approval_check::{Matches, check_not_void};
 use super::idempotency::Lookup;
@@ -49,14 +49,11 @@ impl State {
             return Outcome { reply, record: None, step_records: Vec::new(), effects: Vec::new() };
         }
         self.progress_mut().index = *index;
+        self.advance_time(proposal);
         let description = areas::describe(&proposal.command);
         let result = match idempotency::lookup(self, proposal) {
             Lookup::New => {
-                let before = self.time();
                 let result = self.execute(proposal, &description, versions);
-                if self.time() < before {
-                    idempotency::rewind(self);
-                }
                 idempotency::store(self, proposal, &result.reply, *index);
                 result
             }
@@ -77,6 +74,7 @@ impl State {
             Lookup::New => {
                 let mut copy = self.clone();
                 copy.progress_mut().index = self.index().saturating_add(1);
+                copy.advance_time(proposal);
                 copy.execute(proposal, &description, versions)
             }
             Lookup::Duplicate { outcome, index } => CommandResult::repeated(outcome, index),
@@ -84,6 +82,22 @@ impl State {
         };
         let event = self.audit_event(proposal, &description, &result);
         Validation { reply: result.reply, event }
+    }
+
+    fn advance_time(&mut self, proposal: &Proposal) {
+        if let Some(uptime) = proposal.uptime {
+            areas::cluster::clock::advance(self, uptime);
+        }
+    }
+
+    /// Returns the time of an entry. If it starts a cluster or a generation, no voter has reported a clock yet, so the
+    /// proposer's counts.
+    fn entry_time(&self, proposal: &Proposal) -> Moment {
+        match proposal.command {
+            Command::Cluster(ClusterCommand::Init(_)) => Moment::start(proposal.at),
+            Command::Cluster(ClusterCommand::OpenGeneration(_)) => Moment { wall: proposal.at, ..self.now() },
+            _ => self.now(),
+        }
     }
 
     /// Checks and executes a proposal that is not a retry.
@@ -105,8 +119,7 @@ impl State {
             Command::Approval(ApprovalCommand::Execute { approval, steps }) => {
                 self.execute_plan(proposal, *approval, steps)
             }
-            _ => approval_check::check(self, proposal, description, self.time().max(proposal.at))
-                .map(|matches| self.run_handler(proposal, &matches)),
+            _ => approval_check::check(self, proposal, description).map(|matches| self.run_handler(proposal, &matches)),
         };
         result.unwrap_or_else(CommandResult::refused)
     }
@@ -119,13 +132,12 @@ impl State {
         approval: Revision,
         steps: &[PlannedCommand],
     ) -> Result<CommandResult, Refusal> {
-        let leader_time = self.time().max(proposal.at);
         let is_deployer = steps.iter().all(|step| step.is_deployer);
-        let row = self.approved_plan(approval, &proposal.actor, is_deployer, leader_time)?;
+        let row = self.approved_plan(approval, &proposal.actor, is_deployer, self.now())?;
         if row.step_count.saturating_sub(row.completed) as usize != steps.len() {
             return Err(Refusal::new(Reason::Conflict, "another call has executed a step of the plan: try again"));
         }
-        let matches = Matches::approved(self, (approval, row), &proposal.actor, leader_time);
+        let matches = Matches::approved(self, (approval, row), &proposal.actor);
         let last_real = Revision(self.index().saturating_sub(1));
         let mut copy = self.clone();
         let mut effects = Vec::new();
@@ -148,8 +160,7 @@ impl State {
     /// Runs a command's handler as a part of the current entry. If it succeeds, consumes the approvals.
     fn run_handler(&mut self, proposal: &Proposal, matches: &Matches) -> CommandResult {
         let mut ctx = ApplyContext {
-            now: self.time(),
-            leader_time: self.time().max(proposal.at),
+            now: self.entry_time(proposal),
             revision: Revision(self.index()),
             state: self,
             actor: &proposal.actor,

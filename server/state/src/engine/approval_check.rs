@@ -1,7 +1,7 @@
 //! Checks that a command has the approvals it needs, and advances them once it has succeeded.
 
 use audit::Detail;
-use types::{Action, Cause, Member, Principal, Reason, Refusal, Revision, Time};
+use types::{Action, Cause, Member, Principal, Reason, Refusal, Revision};
 
 use crate::areas;
 use crate::areas::access::approvals;
@@ -25,9 +25,9 @@ pub(crate) struct Matches {
 
 impl Matches {
     /// Returns what the audit records say about an approval that has all its signatures. Nothing advances.
-    pub(super) fn approved(state: &State, (id, row): (Revision, &PendingChange), actor: &Principal, at: Time) -> Self {
+    pub(super) fn approved(state: &State, (id, row): (Revision, &PendingChange), actor: &Principal) -> Self {
         let requester = (row.requester != *actor).then(|| row.requester.clone());
-        Self { approved: Some((id, approver_names(state, row, actor, at))), requester, ..Self::default() }
+        Self { approved: Some((id, approver_names(state, row, actor))), requester, ..Self::default() }
     }
 }
 
@@ -37,18 +37,17 @@ impl State {
     /// # Errors
     /// Returns `ApprovalRequired` if approvals are missing, or the error of a command that would fail anyway.
     pub fn check_approved(&self, proposal: &Proposal) -> Result<(), Refusal> {
-        check(self, proposal, &areas::describe(&proposal.command), self.time().max(proposal.at)).map(drop)
+        check(self, proposal, &areas::describe(&proposal.command)).map(drop)
     }
 
     /// Runs a command's handler as the entry after the last one, and returns whether it had effects outside the state.
     /// Preconditions and approvals are not checked, so call this only on a copy of the state.
-    pub(super) fn run_unchecked(&mut self, proposal: &Proposal, leader_time: Time) -> Result<bool, Refusal> {
+    pub(super) fn run_unchecked(&mut self, proposal: &Proposal) -> Result<bool, Refusal> {
         let index = self.index().saturating_add(1);
         let awaited = self.protection().awaited;
         self.progress_mut().index = index;
         let mut ctx = ApplyContext {
-            now: self.time(),
-            leader_time,
+            now: self.now(),
             state: self,
             actor: &proposal.actor,
             requester: &proposal.actor,
@@ -71,40 +70,32 @@ impl State {
 ///
 /// # Errors
 /// Returns `ApprovalRequired` if approvals are missing. If the command would fail anyway, returns that error instead.
-pub(crate) fn check(
-    state: &State,
-    proposal: &Proposal,
-    description: &Description<'_>,
-    leader_time: Time,
-) -> Result<Matches, Refusal> {
+pub(crate) fn check(state: &State, proposal: &Proposal, description: &Description<'_>) -> Result<Matches, Refusal> {
     let Proposal { actor, origin, command, .. } = proposal;
     // Without a request there is nothing an approver could have signed, so use a hash that matches no approval.
     let request_hash = proposal.request.map_or([0; 32], |request| request.body_hash);
+    let now = state.now();
     let mut matches = Matches::default();
     let mut refusal = None;
-    for (id, row) in state.approvals_at_step(actor, origin.is_deployer, request_hash, leader_time) {
+    for (id, row) in state.approvals_at_step(actor, origin.is_deployer, request_hash, now) {
         let void = check_not_void(state, (id, row), row.completed, command, Revision(state.index())).err();
         if void.is_none() {
             matches.approvals.push(id);
         }
-        if void.is_none() && state.missing_signatures(row, leader_time) == 0 {
+        if void.is_none() && state.missing_signatures(row, now) == 0 {
             if matches.approved.is_none() {
-                matches =
-                    Matches { approvals: matches.approvals, ..Matches::approved(state, (id, row), actor, leader_time) };
+                matches = Matches { approvals: matches.approvals, ..Matches::approved(state, (id, row), actor) };
             }
         } else if row.requester == *actor || row.completed > 0 {
-            refusal = Some(void.unwrap_or_else(|| state.approval_required(Some((id, row)), leader_time)));
+            refusal = Some(void.unwrap_or_else(|| state.approval_required(Some((id, row)), now)));
         }
-    }
-    if matches.approved.is_some() && !matches!(description.action, Action::ResetTime | Action::ConfirmTime) {
-        state.check_time_is_known()?;
     }
     let changes_state = || -> Result<bool, Refusal> {
         let mut copy = state.clone();
-        Ok(copy.run_unchecked(proposal, leader_time)? || copy.content_hash() != state.content_hash())
+        Ok(copy.run_unchecked(proposal)? || copy.content_hash() != state.content_hash())
     };
-    if matches.approved.is_none() && description.needs_approval(state, proposal, leader_time) && changes_state()? {
-        return Err(refusal.unwrap_or_else(|| state.approval_required(None, leader_time)));
+    if matches.approved.is_none() && description.needs_approval(state, proposal) && changes_state()? {
+        return Err(refusal.unwrap_or_else(|| state.approval_required(None, now)));
     }
     // Tenants and automated responses must not be able to keep resetting signatures, and neither must a logout.
     let is_emergency_stop = || {
@@ -114,7 +105,7 @@ pub(crate) fn check(
             && state.has_admin_role(actor)
             && match description.action {
                 Action::SetExternalAuthorities | Action::SyncExternalAuthorities => {
-                    changes_external_trust(state, proposal, leader_time)
+                    changes_external_trust(state, proposal)
                 }
                 _ => changes_state().unwrap_or_default(),
             }
@@ -187,10 +178,10 @@ pub(super) fn target_version(state: &State, command: &Command) -> u64 {
 /// Returns whether a proposal changes the external authorities or their access to the API. A sync's periodic report and
 /// its restart change only its progress and revision, on which no signature depends. A change of the sync's principal
 /// always uses an approval, which resets the signatures anyway.
-fn changes_external_trust(state: &State, proposal: &Proposal, leader_time: Time) -> bool {
+fn changes_external_trust(state: &State, proposal: &Proposal) -> bool {
     let trust = |state: &State| state.external_authorities().map(|row| (row.document.clone(), row.allows_api));
     let mut copy = state.clone();
-    copy.run_unchecked(proposal, leader_time).is_ok() && trust(&copy) != trust(state)
+    copy.run_unchecked(proposal).is_ok() && trust(&copy) != trust(state)
 }
 
 fn hash_number(value: &impl serde::Serialize) -> u64 {
@@ -228,11 +219,12 @@ fn changed_grantee<'a>(
 }
 
 /// Names the admins that count for an approval. A requester that counts is left out if it is the record's `actor`.
-fn approver_names(state: &State, row: &PendingChange, actor: &Principal, leader_time: Time) -> String {
+fn approver_names(state: &State, row: &PendingChange, actor: &Principal) -> String {
+    let now = state.now();
     let requester = match &row.requester {
-        Principal::Operator(name) if row.requester != *actor && state.requester_counts(row, leader_time) => Some(name),
+        Principal::Operator(name) if row.requester != *actor && state.requester_counts(row, now) => Some(name),
         _ => None,
     };
-    let names = requester.into_iter().chain(state.valid_signatures(row, leader_time).map(|(name, _)| name));
+    let names = requester.into_iter().chain(state.valid_signatures(row, now).map(|(name, _)| name));
     names.map(types::OperatorName::as_str).collect::<Vec<_>>().join(" ")
 }

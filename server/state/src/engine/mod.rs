@@ -6,5 +6,4 @@ pub(crate) mod divergence;
 mod idempotency;
 pub(crate) mod plan_check;
 mod preconditions;
-pub(crate) mod steady_clock;
 pub(crate) mod versions;

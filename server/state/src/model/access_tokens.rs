@@ -2,7 +2,7 @@
 
 use ca::Serial;
 use serde::{Deserialize, Serialize};
-use types::{Authentication, Millis, Principal, SpkiHash, Time, TokenId, UserId};
+use types::{Authentication, EarlierDeadline, Millis, Moment, Principal, SpkiHash, Time, TokenId, UserId};
 
 use crate::limits::{ACCESS_TOKEN_RETENTION, LOGIN_ROLE_TTL_MAX};
 
@@ -126,7 +126,7 @@ pub struct TokenGrant {
     /// The credential with which the token was obtained.
     pub origin: TokenOrigin,
     /// When the token expires.
-    pub expires: Time,
+    pub expires: EarlierDeadline,
 }
 
 /// A login, a created access token or a SCIM token.
@@ -135,9 +135,9 @@ pub struct AccessToken {
     /// What the token proves.
     pub grant: TokenGrant,
     /// When the token was created.
-    pub created: Time,
+    pub created: Moment,
     /// When the token was revoked. The row is kept for a while, so that a login's ID token cannot be used again.
-    pub revoked: Option<Time>,
+    pub revoked: Option<Moment>,
     /// The login link through which the token is obtained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<LoginLink>,
@@ -151,10 +151,10 @@ pub struct AccessToken {
 pub struct Renewal {
     /// The lifetime that the token was created with, and that a renewal gives by default.
     pub ttl: Millis,
-    /// The time beyond which it cannot be extended. [`Time::NEVER`] makes the token periodic.
-    pub max_expires: Time,
+    /// The deadline beyond which it cannot be extended. [`EarlierDeadline::NEVER`] makes the token periodic.
+    pub max_expires: EarlierDeadline,
     /// When it was created or last renewed.
-    pub last: Time,
+    pub last: Moment,
 }
 
 /// A one-time code that can be exchanged for an access token.
@@ -163,7 +163,7 @@ pub struct LoginLink {
     /// SHA-256 of the code's secret.
     pub code_hash: [u8; 32],
     /// When the code expires.
-    pub expires: Time,
+    pub expires: EarlierDeadline,
     /// Whether the code has been used.
     pub is_redeemed: bool,
 }
@@ -202,7 +202,7 @@ impl TokenOrigin {
 impl AccessToken {
     /// Returns the latest time at which the token can expire, if it is renewed.
     #[must_use]
-    pub fn max_expires(&self) -> Time {
+    pub fn max_expires(&self) -> EarlierDeadline {
         self.renewal.map_or(self.grant.expires, |renewal| renewal.max_expires)
     }
 
@@ -210,14 +210,15 @@ impl AccessToken {
     #[must_use]
     pub fn is_renewable(&self) -> bool {
         self.renewal.is_some_and(|renewal| {
-            self.grant.kind() == AccessTokenKind::RoleLogin || self.created.after(renewal.ttl) < renewal.max_expires
+            self.grant.kind() == AccessTokenKind::RoleLogin
+                || self.created.wall.after(renewal.ttl) < renewal.max_expires.wall()
         })
     }
 
     /// Returns the lifetime that each renewal gives the token, if it can be renewed without limit.
     #[must_use]
     pub fn period(&self) -> Option<Millis> {
-        self.renewal.filter(|renewal| renewal.max_expires == Time::NEVER).map(|renewal| renewal.ttl)
+        self.renewal.filter(|renewal| renewal.max_expires == EarlierDeadline::NEVER).map(|renewal| renewal.ttl)
     }
 
     /// Returns whether the token is renewable, and its program can get another by itself. Such tokens share one limit,
@@ -234,12 +235,17 @@ impl AccessToken {
     }
 
     /// Returns whether the token has expired at `now`, and its row was kept.
-    pub(crate) fn is_lapsed(&self, now: Time) -> bool {
-        self.is_kept_after_expiry() && self.expires() <= now
+    pub(crate) fn is_lapsed(&self, now: Moment) -> bool {
+        self.is_kept_after_expiry() && self.expires().has_passed(now)
     }
 
-    pub(crate) fn is_active(&self, now: Time) -> bool {
-        self.revoked.is_none() && now < self.expires()
+    pub(crate) fn is_active(&self, now: Moment) -> bool {
+        self.revoked.is_none() && !self.expires().has_passed(now)
+    }
+
+    /// Returns whether the token is active, or would be again if the clocks were set back.
+    pub(crate) fn may_be_active(&self, now: Moment) -> bool {
+        self.revoked.is_none() && !self.expires().has_passed_for_good(now)
     }
 
     /// Returns whether the row keeps a revoked certificate or secret ID from being imported again.
@@ -248,15 +254,15 @@ impl AccessToken {
             && matches!(self.grant.origin, TokenOrigin::SecretId { is_imported: true } | TokenOrigin::Certificate)
     }
 
-    /// Returns the cluster time from which the row can be deleted, and no longer counts toward the limits. A revoked
-    /// certificate or imported secret ID stays until it would have expired, or for the longest lifetime if it was periodic, so that
-    /// repeating the import does not undo its revocation.
-    pub(crate) fn prune_time(&self) -> Time {
+    /// Returns when the row no longer counts toward the limits. It is deleted once that has passed for good. A revoked
+    /// certificate or imported secret ID stays until it would have expired, or for the longest lifetime if it was
+    /// periodic, so that repeating the import does not undo its revocation.
+    pub(crate) fn kept_until(&self) -> EarlierDeadline {
         match self.revoked {
-            None if self.is_kept_after_expiry() => Time::NEVER,
-            Some(revoked) if !self.is_revoked_import() => revoked.max(self.created).after(ACCESS_TOKEN_RETENTION),
-            Some(revoked) if self.period().is_some() => revoked.after(LOGIN_ROLE_TTL_MAX),
-            _ => self.expires().max(self.created.after(ACCESS_TOKEN_RETENTION)),
+            None if self.is_kept_after_expiry() => EarlierDeadline::NEVER,
+            Some(revoked) if !self.is_revoked_import() => revoked.at_most(ACCESS_TOKEN_RETENTION),
+            Some(revoked) if self.period().is_some() => revoked.at_most(LOGIN_ROLE_TTL_MAX),
+            _ => self.expires().max(self.created.at_most(ACCESS_TOKEN_RETENTION)),
         }
     }
 
@@ -268,7 +274,7 @@ impl AccessToken {
 
     /// Returns when the token expires. Until its login link is redeemed, it expires with the link.
     #[must_use]
-    pub fn expires(&self) -> Time {
+    pub fn expires(&self) -> EarlierDeadline {
         self.unredeemed_link().map_or(self.grant.expires, |link| link.expires)
     }
 }

@@ -6,7 +6,10 @@ use ca::acme::{AccountKey, ChallengeKind, ProblemType, Thumbprint};
 use ca::pki::{CertificateName, RevocationReason};
 use ca::{DnsName, Serial};
 use serde::{Deserialize, Serialize};
-use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, CertificateProfileName, NamespaceName, Principal, Time};
+use types::{
+    AcmeAccountId, AcmeKeyId, AcmeOrderId, CertificateProfileName, EarlierDeadline, Moment, NamespaceName, Principal,
+    Time,
+};
 
 use super::SignedCertificate;
 
@@ -147,7 +150,7 @@ pub struct AcmeKey {
     /// The principal that created it.
     pub actor: Principal,
     /// When it was created.
-    pub created: Time,
+    pub created: Moment,
 }
 
 /// What an ACME key allows.
@@ -159,7 +162,7 @@ pub struct AcmeKeySettings {
     pub dns_suffixes: Vec<DnsName>,
     /// How many accounts it may bind.
     pub max_accounts: u32,
-    /// When it stops binding accounts.
+    /// The date on which it stops binding accounts. See [`AcmeKey::expires`].
     pub expires: Time,
 }
 
@@ -181,7 +184,7 @@ pub struct AcmeAccount {
     /// When it was created.
     pub created: Time,
     /// When it last changed or created an order.
-    pub last_used: Time,
+    pub last_used: Moment,
 }
 
 types::named_enum! {
@@ -207,7 +210,7 @@ pub struct AcmeOrder {
     /// Random bytes from which the challenge tokens are derived. They prove nothing without the account's key.
     pub seed: [u8; 32],
     /// When the order and its authorizations expire.
-    pub expires: Time,
+    pub expires: EarlierDeadline,
     /// Set once the order is finalized.
     pub certificate: Option<Serial>,
 }
@@ -231,7 +234,7 @@ pub struct AcmeChallenge {
     /// The progress of its validation.
     pub state: AcmeChallengeState,
     /// When it entered that state.
-    pub since: Time,
+    pub since: Moment,
 }
 
 /// The progress of a challenge's validation.
@@ -274,6 +277,14 @@ types::named_enum! {
     }
 }
 
+impl AcmeKey {
+    /// Returns when the key stops binding accounts.
+    #[must_use]
+    pub const fn expires(&self) -> EarlierDeadline {
+        self.created.until(self.settings.expires)
+    }
+}
+
 impl AcmeOrder {
     /// Returns the names that the order asks for.
     #[must_use]
@@ -283,7 +294,7 @@ impl AcmeOrder {
 
     /// Returns the order's status at `now`.
     #[must_use]
-    pub fn status(&self, now: Time) -> AcmeStatus {
+    pub fn status(&self, now: Moment) -> AcmeStatus {
         let mut statuses = self.authorizations.iter().map(|authorization| self.status_of(authorization, now));
         if self.certificate.is_some() {
             AcmeStatus::Valid
@@ -298,11 +309,11 @@ impl AcmeOrder {
 
     /// Returns the status of one of the order's authorizations at `now`.
     #[must_use]
-    pub fn status_of(&self, authorization: &AcmeAuthorization, now: Time) -> AcmeStatus {
+    pub fn status_of(&self, authorization: &AcmeAuthorization, now: Moment) -> AcmeStatus {
         match authorization.challenge.as_ref().map(|challenge| &challenge.state) {
             Some(AcmeChallengeState::Invalid(_)) => AcmeStatus::Invalid,
             _ if authorization.is_deactivated => AcmeStatus::Deactivated,
-            _ if now >= self.expires => AcmeStatus::Expired,
+            _ if self.expires.has_passed(now) => AcmeStatus::Expired,
             Some(AcmeChallengeState::Valid) => AcmeStatus::Valid,
             Some(AcmeChallengeState::Processing) | None => AcmeStatus::Pending,
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::{AgentName, AttestorName, Revision, SpkiHash, Time, TokenId};
+use types::{AgentName, AttestorName, EarlierDeadline, Moment, Revision, SpkiHash, Time, TokenId};
 
 /// A change to a workload agent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -60,11 +60,11 @@ pub struct Agent {
     /// SHA-256 of the agent's public key.
     pub spki: SpkiHash,
     /// When this key was enrolled.
-    pub enrolled: Time,
-    /// Cluster time at which the enrollment expires.
-    pub expires: Time,
+    pub enrolled: Moment,
+    /// When the enrollment expires.
+    pub expires: EarlierDeadline,
     /// When the agent was evicted or banned.
-    pub revoked: Option<Time>,
+    pub revoked: Option<Moment>,
     /// Whether the agent's name is blocked permanently. An agent that was only evicted may rejoin.
     pub banned: bool,
     /// Sequence number of the latest bundle that the agent has pushed to all its subscribed streams.
@@ -72,7 +72,7 @@ pub struct Agent {
     /// Sequence number of the latest bundle for which the agent has replaced all SVIDs from tainted authorities.
     pub tainted_replaced: u64,
     /// When the agent last advanced `acknowledged` or `tainted_replaced`, or when it enrolled.
-    pub last_seen: Time,
+    pub last_seen: Moment,
     /// How the agent was attested, or `None` if it used a join token.
     pub admission: Option<Admission>,
     /// Index of the log entry that last changed the agent's status. Bundle acknowledgments do not update it.

@@ -38,11 +38,11 @@ pub enum AliasCommand {
 pub struct Alias {
     /// The target key, in the same namespace.
     pub key: KeyName,
-    /// Cluster time at which the alias was created.
+    /// When the alias was created.
     pub created: Time,
     /// The entry that last changed this row.
     pub revision: Revision,
-    /// Cluster time of the last update, even one that kept the key. `None` if there was none.
+    /// The time of the last update, even one that kept the key. `None` if there was none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub updated: Option<Time>,
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::{Action, OperatorName, Preconditions, Principal, Revision, Time};
+use types::{Action, Moment, OperatorName, Preconditions, Principal, Revision, Time};
 
 use super::Command;
 
@@ -116,11 +116,8 @@ pub struct PendingChange {
     pub requester: Principal,
     /// What kind of requester that was.
     pub kind: RequesterKind,
-    /// Cluster time of the request.
-    pub requested_at: Time,
-    /// The leader's clock at the time of the request, or most wall clocks if they were ahead. Expiry is also checked
-    /// against those clocks, which keep running while cluster time is stalled.
-    pub leader_time: Time,
+    /// When the approval was requested.
+    pub requested_at: Moment,
     /// The approvers' signatures.
     pub signatures: BTreeMap<OperatorName, Signature>,
     /// The last entry that reset the signatures, because it changed what they were given for.
@@ -131,7 +128,7 @@ pub struct PendingChange {
 /// An operator's signed approval of a change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Signature {
-    /// Cluster time of the approval.
+    /// When the operator approved.
     pub at: Time,
     /// DER SubjectPublicKeyInfo.
     pub spki: Vec<u8>,

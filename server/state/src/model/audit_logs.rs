@@ -5,7 +5,10 @@ use std::ops::Range;
 
 use audit::{Frontier, Head, LogName};
 use serde::{Deserialize, Serialize};
-use types::{NodeId, Time};
+use types::{Millis, Moment, NodeId, RunningTime, Time};
+
+/// [`AuditLog::sizes`] understates the age of a record by at most one part in this many.
+const AGE_PRECISION: u64 = 16;
 
 /// A step of audit log retention, archiving or delivery. Nodes propose all but `Lost`, and repeating one has no
 /// effect.
@@ -80,6 +83,9 @@ pub struct AuditLog {
     /// The latest indexes before which unsynced records may be missing, and when each was reported.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unsynced: BTreeMap<u64, Time>,
+    /// Sizes that the log has had, oldest first. They prove the age of records, whose own dates may be wrong.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sizes: Vec<(RunningTime, u64)>,
 }
 
 /// Committed records that no node has.
@@ -93,6 +99,25 @@ pub struct LostRange {
 }
 
 impl AuditLog {
+    /// Returns the number of records, counted from index 0, that are known to be at least `age` old.
+    #[must_use]
+    pub fn count_older_than(&self, age: Millis, now: RunningTime) -> u64 {
+        self.sizes.iter().rfind(|(at, _)| now.since(*at) >= age).map_or(0, |(_, size)| *size)
+    }
+
+    /// Adds the current size to [`Self::sizes`], and thins out the older ones.
+    pub(crate) fn push_size(&mut self, size: u64, now: RunningTime) {
+        self.sizes.push((now, size));
+        let mut kept: Vec<(RunningTime, u64)> = Vec::with_capacity(self.sizes.len());
+        for &(at, size) in &self.sizes {
+            if matches!(*kept, [.., (before, _), _] if at.since(before).0 <= now.since(at).0 / AGE_PRECISION) {
+                kept.pop();
+            }
+            kept.push((at, size));
+        }
+        self.sizes = kept;
+    }
+
     /// Returns when the node last reported that unsynced records may be missing, at or after position `index`.
     #[must_use]
     pub fn last_unsynced(&self, index: u64) -> Option<Time> {
@@ -151,6 +176,6 @@ pub enum CloseCause {
 pub struct AuditSink {
     /// The index of the next record to deliver, per log.
     pub cursors: BTreeMap<LogName, u64>,
-    /// Cluster time of the last update.
-    pub updated: Time,
+    /// When the sink last received records.
+    pub updated: Moment,
 }

@@ -2,7 +2,7 @@
 
 use ca::Serial;
 use serde::{Deserialize, Serialize};
-use types::{CertificateIssuerName, NodeId, SpkiHash, Time};
+use types::{CertificateIssuerName, LaterDeadline, NodeId, SpkiHash, Time};
 
 /// A change to the voters' signing authorities.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ pub struct SvidRoot {
     /// The certificates that this issuer and earlier ones have signed, oldest first, until a while after they expire.
     pub certificates: Vec<AuthorityCertificate>,
     /// When the last certificate of a compromised authority expires. The bundle omits the root while this is set.
-    pub withheld_until: Option<Time>,
+    pub withheld_until: Option<LaterDeadline>,
     /// Whether the bundle omits the root until an admin chooses it again.
     pub is_unconfirmed: bool,
 }

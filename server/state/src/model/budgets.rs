@@ -1,7 +1,7 @@
 //! The counts of plaintext budgets (`docs/spec/usage.md` §6).
 
 use serde::{Deserialize, Serialize};
-use types::{Binding, Budget, KeyId, NamespaceName, Principal, Time};
+use types::{Binding, Budget, KeyId, Moment, NamespaceName, Principal, RunningTime, Time};
 
 /// The key or role binding that has a budget.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -28,8 +28,8 @@ pub struct BudgetAccount {
 pub struct BudgetPeriod {
     /// The namespace whose memory quota pays for the row.
     pub namespace: NamespaceName,
-    /// Cluster time of the first lease.
-    pub start: Time,
+    /// When the first lease was granted.
+    pub start: Moment,
     /// The budget when the row was last written.
     pub budget: Budget,
     /// Number of items leased to nodes since `start`, which is at least the number that the caller got.
@@ -70,16 +70,22 @@ impl BudgetSource {
 }
 
 impl BudgetPeriod {
-    /// Returns when the period ends under its stored budget.
+    /// Returns when the period ends under its stored budget. Only running time counts, or every step of the clocks
+    /// would renew the budget.
     #[must_use]
-    pub const fn end(&self) -> Time {
-        self.start.after(self.budget.period)
+    pub const fn end(&self) -> RunningTime {
+        self.start.running.after(self.budget.period)
     }
 
-    /// Returns whether the period includes `now` under `budget`. A period can be in the future after cluster time was
-    /// reset.
+    /// Returns the date of [`Self::end`] as it appears at `now`, for responses and messages.
     #[must_use]
-    pub fn is_running(&self, budget: Budget, now: Time) -> bool {
-        (self.start..self.start.after(budget.period)).contains(&now)
+    pub const fn end_time(&self, now: Moment) -> Time {
+        now.wall.after(self.end().since(now.running))
+    }
+
+    /// Returns whether the period includes `now` under `budget`.
+    #[must_use]
+    pub fn is_running(&self, budget: Budget, now: Moment) -> bool {
+        now.running.since(self.start.running) < budget.period
     }
 }

@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 use types::{
-    ClusterId, Generation, KeyId, Millis, NodeId, OperatorName, RequestId, Revision, SpkiHash, Time, TrustDomain,
+    ClusterId, Generation, KeyId, LaterDeadline, Millis, Moment, NodeId, OperatorName, Revision, SpkiHash, Time,
+    TrustDomain,
 };
 
-use super::{ClockDisagreement, NewCopy, NodeInfo, QuarantineReason, SealProof};
+use super::{NewCopy, NodeInfo, QuarantineReason, Uptime};
 use crate::limits::{
-    AGENTS_LIMIT_DEFAULT, BINDINGS_LIMIT_DEFAULT, CLOCK_SKEW_MAX, ENTRIES_LIMIT_DEFAULT,
-    NAMESPACE_BINDINGS_LIMIT_DEFAULT,
+    AGENTS_LIMIT_DEFAULT, BINDINGS_LIMIT_DEFAULT, ENTRIES_LIMIT_DEFAULT, NAMESPACE_BINDINGS_LIMIT_DEFAULT,
 };
 
 /// The oldest cluster version whose data this build opens. Versions 1 to 7 were used only by development builds.
@@ -41,17 +41,6 @@ pub enum ClusterCommand {
     SettleLease {
         /// Revision of the settings that the leader checked.
         revision: Revision,
-    },
-    /// Sets cluster time to the time of most voters' wall clocks.
-    ResetTime,
-    /// Does the same as [`Self::ResetTime`], for the holder of a node's seal.
-    RecoverTime(SealProof),
-    /// Does the same as [`Self::ResetTime`], after a small step of the wall clocks.
-    FollowClocks,
-    /// Confirms that the wall clocks are right, so that cluster time adopts them and destructions can proceed.
-    ConfirmTime {
-        /// The time after the jump, as seen by the confirming admin.
-        to: Time,
     },
     /// Replaces the limits on agents, registration entries, role bindings and memory.
     SetLimits(ClusterLimits),
@@ -106,8 +95,6 @@ pub struct NewGeneration {
     pub replayed_count: u64,
     /// The heads of the nodes' audit logs that the surviving node has. Empty for a backup, which has none.
     pub audit_copies: Vec<audit::Head>,
-    /// The restoring machine's clock, if the operator confirmed it. Cluster time is reset to it if that is ahead.
-    pub trusted_clock: Option<Time>,
     /// The marker in the backup destination. `None` if the generation starts a new log.
     pub marker: Option<super::GenerationMarker>,
 }
@@ -142,8 +129,8 @@ pub struct Cluster {
 pub struct Progress {
     /// Log index of the last applied entry.
     pub index: u64,
-    /// Cluster time, against which all deadlines are checked.
-    pub time: Time,
+    /// Wall time and running time, against which all deadlines are checked.
+    pub time: Moment,
     /// Log index of the last change to operators, agents, nodes or cluster-wide role bindings.
     pub global_revision: Revision,
     /// Last change to the bundle.
@@ -156,58 +143,9 @@ pub struct Progress {
     pub audit: audit::Frontier,
     /// Largest SVID TTL among registration entries that were changed or deleted, and the time until which SVIDs with
     /// that TTL may be valid.
-    pub previous_svid_ttl: Option<(Millis, Time)>,
-    /// A clock jump that a majority of nodes has not accepted yet.
-    pub pending_jump: Option<PendingClockJump>,
-    /// A clock jump that no admin has confirmed yet. Irreversible actions wait for the confirmation.
-    pub unconfirmed_jump: Option<ClockJump>,
-    /// The last time that cluster time jumped forward to the wall clocks, less what a reset has undone.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_jump: Option<ClockJump>,
-    /// The jumps that a reset may have to undo, newest first, less what earlier resets have undone.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub recent_jumps: Vec<ClockJump>,
-    /// Set while a majority of the voters' wall clocks differs from cluster time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub clock_disagreement: Option<ClockDisagreement>,
-    /// The entry that last set cluster time to the wall clocks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub time_epoch: Option<Revision>,
-    /// Unused. The hashes of existing backups cover it.
-    pub max_pruned_request_id: Option<RequestId>,
-}
-
-/// A jump of cluster time that a majority of nodes has not accepted yet.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PendingClockJump {
-    /// Cluster time before the first step that exceeded `CLOCK_JUMP_MAX`.
-    pub from: Time,
-    /// Cluster time after the last step that exceeded `CLOCK_JUMP_MAX`.
-    pub to: Time,
-    /// How long a majority of nodes has agreed with cluster time since then.
-    pub agreed_for: Millis,
-}
-
-/// A forward jump of cluster time, or several that are counted as one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ClockJump {
-    /// What `to` would be without the jumps.
-    pub from: Time,
-    /// Cluster time after the last jump.
-    pub to: Time,
-}
-
-impl ClockJump {
-    /// Returns how far cluster time jumped.
-    #[must_use]
-    pub const fn length(self) -> Millis {
-        self.to.since(self.from)
-    }
-
-    /// Whether the jump is long enough to explain that cluster time is ahead by `error`.
-    pub(crate) const fn covers(self, error: Millis) -> bool {
-        error.0 <= self.length().0.saturating_add(CLOCK_SKEW_MAX.0)
-    }
+    pub previous_svid_ttl: Option<(Millis, LaterDeadline)>,
+    /// The leader's uptime at the last entry that had one.
+    pub leader_uptime: Option<Uptime>,
 }
 
 /// Cluster-wide settings that an admin can change.

@@ -4,7 +4,7 @@
 //! tokens are hashed.
 
 use serde::{Deserialize, Serialize};
-use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
+use types::{AgentName, Millis, NodeId, Preconditions, Principal, Revision, RunningTime, Time};
 
 use super::{
     AccessTokenCommand, AcmeCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
@@ -31,9 +31,11 @@ pub struct Entry {
 pub struct Proposal {
     /// The principal that requested the change.
     pub actor: Principal,
-    /// The leader's clock when it built the proposal. Deadlines are checked against cluster time. Those that must
-    /// expire even while cluster time is stalled are also checked against this clock.
+    /// The leader's wall clock when it built the proposal. In `apply`, only `Init` and `OpenGeneration` use it.
     pub at: Time,
+    /// The leader's monotonic clock, which advances running time. `None` if no running node proposed the entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uptime: Option<Uptime>,
     /// The caller's request ID and a hash of the request. `None` for commands that nodes propose on their own.
     pub request: Option<IdempotencyKey>,
     /// The revisions that the authorization decision read. `None` for commands that nodes propose on their own.
@@ -43,6 +45,15 @@ pub struct Proposal {
     pub origin: RequestOrigin,
     /// The change to apply.
     pub command: Command,
+}
+
+/// A reading of a node's monotonic clock. Only two readings of the same process can be compared.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Uptime {
+    /// A random number that identifies the process.
+    pub process: u64,
+    /// The time that the process has counted.
+    pub elapsed: Millis,
 }
 
 /// The non-secret context of a request. It is empty for commands that nodes propose on their own.
@@ -71,7 +82,7 @@ impl Proposal {
     /// Creates a proposal without a request ID, preconditions or an origin.
     #[must_use]
     pub fn new(actor: Principal, at: Time, command: Command) -> Self {
-        Self { actor, at, request: None, preconditions: None, origin: RequestOrigin::default(), command }
+        Self { actor, at, uptime: None, request: None, preconditions: None, origin: RequestOrigin::default(), command }
     }
 
     /// Returns a proposal for each step if this one executes a plan, and otherwise nothing.
@@ -83,6 +94,7 @@ impl Proposal {
         steps.iter().map(move |step| Self {
             actor: self.actor.clone(),
             at: self.at,
+            uptime: None,
             request: self.request,
             preconditions: Some(step.preconditions),
             origin: RequestOrigin { decision: step.decision.clone(), ..self.origin.clone() },
@@ -142,7 +154,7 @@ commands! {
     Role(RoleCommand),
     /// Multi-admin approvals.
     Approval(ApprovalCommand),
-    /// The cluster as a whole: its identity, generation, version, lease duration and time.
+    /// The cluster as a whole: its identity, generation, version and lease duration.
     Cluster(ClusterCommand),
     /// Nodes and their reports.
     Node(NodeCommand),
@@ -232,7 +244,7 @@ pub enum Reply {
     Budget {
         /// Number of items in the block.
         items: u64,
-        /// Cluster time at which the period ends and the items expire.
-        end: Time,
+        /// When the period ends and the items expire.
+        end: RunningTime,
     },
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use types::detection::Alert;
-use types::{CheckName, ExceptionName, Time};
+use types::{CheckName, EarlierDeadline, ExceptionName, Time};
+
+use super::Authored;
 
 /// A change to the exceptions or to the recorded statuses.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -44,8 +46,16 @@ pub struct ComplianceException {
     pub owner: String,
     /// Why the failure is accepted.
     pub reason: String,
-    /// When it stops applying.
+    /// The date that was chosen for its end. [`Authored::expires`] says when it stops applying.
     pub expires: Time,
+}
+
+impl Authored<ComplianceException> {
+    /// Returns when the exception stops applying.
+    #[must_use]
+    pub const fn expires(&self) -> EarlierDeadline {
+        self.updated.until(self.value.expires)
+    }
 }
 
 types::named_enum! {

@@ -72,7 +72,7 @@ pub enum HoldCommand {
 /// A data subject: a key, or the tombstone of an erased key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Subject {
-    /// Cluster time at which the subject's first key was created. Backups from then on may hold one of its keys.
+    /// When the subject's first key was created. Backups from then on may hold one of its keys.
     pub created: Time,
     /// The generation in which the first key was created.
     pub generation: Generation,
@@ -89,7 +89,7 @@ pub enum SubjectState {
     Active(SubjectKey),
     /// The key was erased. Its ID is gone too, so old ciphertexts cannot be linked to the subject.
     Erased {
-        /// Cluster time of the erasure.
+        /// The time of the erasure.
         at: Time,
         /// The entry that erased the key, for [`State::receipt`](crate::State::receipt).
         revision: Revision,
@@ -125,7 +125,7 @@ pub struct Hold {
     pub reason: String,
     /// The principal that placed the hold.
     pub actor: Principal,
-    /// Cluster time at which the hold was placed.
+    /// When the hold was placed.
     pub created: Time,
     /// The entry that placed the hold.
     pub revision: Revision,

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use types::detection::{CANARY_RULE, Window};
-use types::{IndicatorListName, KeyName, Millis, NamespaceName, Principal, Revision, RuleName, Time, WindowName};
+use types::{
+    EarlierDeadline, IndicatorListName, KeyName, Millis, Moment, NamespaceName, Principal, Revision, RuleName,
+    WindowName,
+};
 
 use crate::limits::LEARNING_PERIOD_DEFAULT;
 
@@ -54,9 +57,24 @@ pub struct Authored<T> {
     /// The principal that last changed it.
     pub actor: Principal,
     /// When it was last changed.
-    pub updated: Time,
+    pub updated: Moment,
     /// The entry that last changed it.
     pub revision: Revision,
+}
+
+impl Authored<Window> {
+    /// Returns when the window ends.
+    #[must_use]
+    pub const fn end(&self) -> EarlierDeadline {
+        self.updated.until(self.value.end)
+    }
+
+    /// Returns the window with its dates as they appear at `now`. They move back if the clocks have been set back.
+    #[must_use]
+    pub fn at(&self, now: Moment) -> Window {
+        let start = self.updated.until(self.value.start).time(now);
+        Window { start, end: self.end().time(now), ..self.value.clone() }
+    }
 }
 
 /// The settings of auditing, detection and response.

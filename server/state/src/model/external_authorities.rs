@@ -1,7 +1,7 @@
 //! External authorities: the roots and JWT keys of another issuer in the cluster's own trust domain.
 
 use serde::{Deserialize, Serialize};
-use types::{Principal, Revision, Time};
+use types::{Moment, Principal, Revision, Time};
 
 use crate::limits::EXTERNAL_SYNC_TIMEOUT;
 
@@ -58,13 +58,13 @@ pub struct ExternalSync {
     /// The highest `acknowledged_sequence` that was reported.
     pub acknowledged_sequence: u64,
     /// When the last report arrived, or else when the sync was set up.
-    pub reported: Time,
+    pub reported: Moment,
 }
 
 impl ExternalSync {
     /// Returns whether the next report is overdue.
     #[must_use]
-    pub fn is_stopped(&self, now: Time) -> bool {
-        self.reported.after(EXTERNAL_SYNC_TIMEOUT) < now
+    pub fn is_stopped(&self, now: Moment) -> bool {
+        now.running.since(self.reported.running) > EXTERNAL_SYNC_TIMEOUT
     }
 }

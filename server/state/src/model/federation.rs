@@ -47,7 +47,7 @@ pub struct Federation {
     pub endpoint: Option<ca::Endpoint>,
     /// The SPIFFE bundle document. Empty until there is one.
     pub document: String,
-    /// Cluster time at which the bundle last changed.
+    /// When the bundle last changed.
     pub changed: Time,
     /// Index of the log entry that last set the relationship. Storing a fetched bundle does not update it.
     pub revision: Revision,

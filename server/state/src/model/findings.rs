@@ -7,7 +7,7 @@ use types::detection::{
     Alert, CANARY_RULE, Chart, Evidence, EvidenceSource, ItemTotal, ResponseStep, SENSITIVE_DENIAL_RULE, Severity,
     Verdict,
 };
-use types::{NamespaceName, Principal, RuleName, Time, WindowName};
+use types::{Moment, NamespaceName, Principal, RuleName, Time, WindowName};
 
 /// The ID in `findings/{id}` and `responses/{id}`. It is the index of the log entry that created the finding.
 pub type FindingId = u64;
@@ -62,8 +62,8 @@ pub struct Finding {
     pub first_event: Time,
     /// The time of the latest event.
     pub last_event: Time,
-    /// The leader's time when the finding was created.
-    pub created: Time,
+    /// When the finding was created.
+    pub created: Moment,
     /// The drill during which it was created.
     pub drill: Option<WindowName>,
     /// Set once a person has closed it.
@@ -95,7 +95,7 @@ pub struct Resolution {
     /// The principal that closed it.
     pub actor: Principal,
     /// When it was first closed.
-    pub at: Time,
+    pub at: Moment,
 }
 
 impl Finding {

@@ -2,7 +2,7 @@
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
-use types::{Refusal, RequestId, Time};
+use types::{Refusal, RequestId, RunningTime};
 
 use super::Reply;
 
@@ -20,9 +20,9 @@ pub struct IdempotencyRecord {
     /// Whether the response must wait until the entry is protected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_protection: bool,
-    /// Cluster time of the entry. Records in older backups have none, and are pruned first.
+    /// Running time of the entry. Records in older backups have none, and are pruned first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stored: Option<Time>,
+    pub stored: Option<RunningTime>,
 }
 
 /// The highest of a principal's request IDs whose records were evicted from the full idempotency table.
@@ -30,8 +30,8 @@ pub struct IdempotencyRecord {
 pub(crate) struct Horizon {
     /// An unknown ID at or below this one is refused.
     pub(crate) id: RequestId,
-    /// Cluster time of the last eviction.
-    pub(crate) evicted: Time,
+    /// Running time of the last eviction.
+    pub(crate) evicted: RunningTime,
 }
 
 /// Identifies a request across retries: the caller's request ID and a hash of the request.

@@ -1,7 +1,7 @@
 //! Join tokens for nodes and agents.
 
 use serde::{Deserialize, Serialize};
-use types::{AgentName, NamespaceName, NodeId, Principal, Time, TokenId};
+use types::{AgentName, EarlierDeadline, NamespaceName, NodeId, Principal, Time, TokenId};
 
 /// A change to a join token.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -14,7 +14,7 @@ pub enum JoinTokenCommand {
         secret_hash: [u8; 32],
         /// What the token admits.
         kind: JoinKind,
-        /// Cluster time at which the token expires.
+        /// When the token expires.
         expires: Time,
         /// Namespaces whose identities the agent may deliver. If empty, the agent keeps its current namespaces, or gets
         /// `default` if it has none.
@@ -45,8 +45,8 @@ pub struct Token {
     pub secret_hash: [u8; 32],
     /// What the token admits.
     pub kind: JoinKind,
-    /// Cluster time at which the token expires.
-    pub expires: Time,
+    /// When the token expires.
+    pub expires: EarlierDeadline,
     /// The principal that created the token.
     pub created_by: Principal,
 }

@@ -2,7 +2,7 @@
 
 use kms::{Algorithm, ImportedMaterial, RotationCause};
 use serde::{Deserialize, Serialize};
-use types::{KeyId, KeyName, NamespaceName, NodeId, Time};
+use types::{KeyId, KeyName, Moment, NamespaceName, NodeId, Time};
 
 /// A change to a key or key version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -159,8 +159,8 @@ pub struct Destruction {
     pub key: KeyId,
     /// The destroyed key versions. Empty for a namespace and for data subjects.
     pub versions: Vec<u32>,
-    /// Cluster time of the destruction.
-    pub at: Time,
+    /// When they were destroyed.
+    pub at: Moment,
     /// Whether nodes must erase the material immediately instead of within [`crate::limits::ERASURE_DEADLINE`].
     pub urgent: bool,
     /// The nodes that had the wrapped material on disk.
@@ -173,7 +173,7 @@ pub struct Destruction {
 /// A node's report that it has erased its log and snapshot data up to a given log index.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ErasureReport {
-    /// Cluster time of the report.
+    /// The time of the report.
     pub at: Time,
 }
 

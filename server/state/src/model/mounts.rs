@@ -48,7 +48,7 @@ pub struct Mount {
     pub kind: MountKind,
     /// Mutable settings.
     pub settings: MountSettings,
-    /// Cluster time at which the mount was created.
+    /// When the mount was created.
     pub created: Time,
     /// The entry that last changed this row.
     pub revision: Revision,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kms::{MinPeriods, ScheduledDestruction};
 use serde::{Deserialize, Serialize};
-use types::{KeyId, Limit, Millis, NamespaceName, Profile, Revision, Time};
+use types::{KeyId, Limit, Millis, Moment, NamespaceName, Profile, Revision, Time};
 
 /// A change to a namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ pub enum NamespaceCommand {
 pub struct Quarantine {
     /// Reason for the quarantine.
     pub reason: QuarantineReason,
-    /// Cluster time at which the quarantine started.
+    /// When the quarantine started.
     pub since: Time,
     /// The entry that started the quarantine.
     pub revision: Revision,
@@ -170,7 +170,7 @@ pub struct Namespace {
     /// The key-encryption key, wrapped under the root key. Empty once the namespace is destroyed.
     pub kek_wrapped: Vec<u8>,
     /// When the namespace was created.
-    pub created: Time,
+    pub created: Moment,
     /// Whether the namespace is active, scheduled for destruction, or destroyed.
     pub lifecycle: NamespaceLifecycle,
     /// Last change to the namespace's settings, role bindings or policies.
@@ -181,7 +181,7 @@ pub struct Namespace {
     pub settings_revision: Option<Revision>,
     /// Path prefixes that were removed but not released yet, each with the time of its removal.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub removed_path_prefixes: BTreeMap<String, Time>,
+    pub removed_path_prefixes: BTreeMap<String, Moment>,
     /// The key-encryption keys that compromise recoveries replaced, oldest first. Each is wrapped under the next, and
     /// the last under the current one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -194,7 +194,7 @@ impl Namespace {
         id: KeyId,
         settings: NamespaceSettings,
         kek_wrapped: Vec<u8>,
-        created: Time,
+        created: Moment,
         revision: Revision,
     ) -> Self {
         Self {
@@ -226,8 +226,8 @@ pub enum NamespaceLifecycle {
     DestroyScheduled(ScheduledDestruction),
     /// The key-encryption key is destroyed, and with it every key in the namespace. The name cannot be reused.
     Destroyed {
-        /// Cluster time of the destruction.
-        at: Time,
+        /// When it was destroyed.
+        at: Moment,
         /// The entry that destroyed the namespace.
         revision: Revision,
     },
@@ -235,7 +235,7 @@ pub enum NamespaceLifecycle {
 
 impl NamespaceLifecycle {
     /// Returns the time and the entry of the namespace's destruction, if it was destroyed.
-    pub(crate) const fn destruction(self) -> Option<(Time, Revision)> {
+    pub(crate) const fn destruction(self) -> Option<(Moment, Revision)> {
         match self {
             Self::Destroyed { at, revision: destroyed_by } => Some((at, destroyed_by)),
             Self::Active | Self::DestroyScheduled(_) => None,

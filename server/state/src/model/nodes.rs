@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use types::{NodeId, Revision, SpkiHash, Time, TokenId};
+use types::{Moment, NodeId, Revision, SpkiHash, Time, TokenId};
 
-use super::{Placement, SealKind, SteadyTime};
+use super::{Placement, SealKind};
 
 /// A change to a node, or a report by one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub enum NodeCommand {
         /// If true, the node stays a learner until it is promoted.
         learner: bool,
     },
-    /// Reports a node's audit log head and clock, which advances cluster time.
+    /// Reports a node's audit log head and clock, which is its vote on wall time.
     Report(NodeReport),
     /// Records a change of a node's own addresses, seal types or placement.
     Update {
@@ -101,9 +101,9 @@ pub struct NodeReport {
     pub node: NodeId,
     /// The node's wall clock when it proposed the report.
     pub clock: Time,
-    /// The node's steady clock at the same moment. `None` until that clock is synchronized.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub steady: Option<SteadyTime>,
+    /// Whether that clock is before the date of the node's build, and therefore has no vote.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_clock_unset: bool,
     /// Number of leaves in the node's audit log, all fsynced.
     pub audit_size: u64,
     /// RFC 6962 root hash of those leaves.
@@ -141,7 +141,7 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
     /// When the node was admitted.
-    pub admitted: Time,
+    pub admitted: Moment,
     /// The entry that last changed this row.
     pub revision: Revision,
 }
@@ -151,14 +151,11 @@ pub struct Node {
 pub struct Report {
     /// The node's wall clock when it reported.
     pub clock: Time,
-    /// The node's steady clock at the same moment, if it was synchronized.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub steady: Option<SteadyTime>,
-    /// Cluster time after the report.
-    pub at: Time,
-    /// When the node was last seen: the earlier of the leader's clock and the node's clock, but never before cluster
-    /// time.
-    pub last_seen: Time,
+    /// See [`NodeReport::is_clock_unset`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_clock_unset: bool,
+    /// When the report was applied.
+    pub at: Moment,
     /// Number of leaves in the node's audit log at the time of the report.
     pub audit_size: u64,
     /// RFC 6962 root hash of those leaves.
@@ -169,14 +166,6 @@ pub struct Report {
     pub serves_bundle: bool,
     /// The entry that carried the report.
     pub revision: Revision,
-}
-
-impl Report {
-    /// Returns the node's time when it reported: its steady clock, or its wall clock if that is all it had.
-    #[must_use]
-    pub fn time(&self) -> Time {
-        self.steady.map_or(self.clock, |steady| steady.time)
-    }
 }
 
 /// The hash of a replica's state after one log entry. See [`State::replica_hash`](crate::State::replica_hash).

@@ -1,7 +1,7 @@
 //! Operators and their credentials.
 
 use serde::{Deserialize, Serialize};
-use types::{NodeId, OperatorName, Revision, SpkiHash, Time};
+use types::{EarlierDeadline, LaterDeadline, Moment, NodeId, OperatorName, Revision, SpkiHash, Time};
 
 use super::SealKind;
 
@@ -83,15 +83,12 @@ pub struct Operator {
     pub spki: SpkiHash,
     /// When this key was enrolled.
     pub enrolled: Time,
-    /// When the enrollment was last renewed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub renewed: Option<Time>,
-    /// Cluster time at which the enrollment expires.
-    pub expires: Time,
+    /// When the enrollment expires.
+    pub expires: EarlierDeadline,
     /// When the operator was revoked.
     pub revoked: Option<Time>,
     /// When its latest suspension ends or ended.
-    pub suspended_until: Option<Time>,
+    pub suspended_until: Option<LaterDeadline>,
     /// The entry that last changed this row.
     pub revision: Revision,
 }
@@ -99,8 +96,8 @@ pub struct Operator {
 /// Marks an operator whose admin role derives from break-glass recovery, and has not been reviewed by a regular admin.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Recovery {
-    /// Cluster time at which the operator was marked.
-    pub at: Time,
+    /// When the operator was marked.
+    pub at: Moment,
     /// The seal that was presented as proof.
     pub seal_proof: SealProof,
     /// The marked admin that enrolled this operator or made it an admin. `None` if it was recovered directly.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::{NodeId, Principal, Revision, Time};
+use types::{EarlierDeadline, NodeId, Principal, Revision, RunningTime};
 
 /// A change to the peer unseal setting or its grants, or a transfer of the root key to a peer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -47,20 +47,17 @@ pub struct PeerUnseal {
     pub enabled: bool,
     /// Unused unseal grants, by voter.
     pub grants: BTreeMap<NodeId, UnsealGrant>,
-    /// When each voter last received the root key: the leader's clock, or cluster time if that was later.
-    pub last_transfers: BTreeMap<NodeId, Time>,
+    /// When each voter last received the root key.
+    pub last_transfers: BTreeMap<NodeId, RunningTime>,
     /// The entry that last changed this row.
     pub revision: Revision,
 }
 
-/// An admin's permission for one voter to receive the root key once. It expires after an hour by either cluster time or
-/// the leader's clock.
+/// An admin's permission for one voter to receive the root key once.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UnsealGrant {
-    /// Cluster time at which the grant expires.
-    pub expires: Time,
-    /// The leader's clock at the time of the grant, or cluster time if that was later.
-    pub granted_at: Time,
+    /// When the grant expires.
+    pub expires: EarlierDeadline,
     /// The granting admin. The grant is canceled if this admin loses access.
     pub granted_by: Principal,
 }

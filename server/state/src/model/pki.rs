@@ -9,8 +9,8 @@ use ca::Serial;
 use ca::pki::{CertificateName, Chain, IssuerKeyType, Profile, RevocationReason, Subject};
 use serde::{Deserialize, Serialize, Serializer};
 use types::{
-    AgentName, CertificateIssuerName, CertificateProfileName, Millis, NamespaceName, Principal, Revision, SpkiHash,
-    Time,
+    AgentName, CertificateIssuerName, CertificateProfileName, Millis, Moment, NamespaceName, Principal, Revision,
+    SpkiHash, Time,
 };
 
 /// A change to a certificate issuer. `Create`, `Renew` and `Import` reply with the number of the affected version.
@@ -170,7 +170,7 @@ pub struct CertificateIssuerVersion {
     /// `None` exactly while the version is pending.
     pub chain: Option<Chain>,
     /// When the version was created.
-    pub created: Time,
+    pub created: Moment,
     /// The number of certificates of this version that were ever revoked. It never decreases, so a cached CRL is
     /// current while these numbers of all versions and the issuer's revision are unchanged.
     pub revocation_count: u64,
@@ -277,7 +277,7 @@ pub struct Certificate {
     #[serde(serialize_with = "serialize_at_once")]
     pub der: Vec<u8>,
     /// When the row was added.
-    pub created: Time,
+    pub created: Moment,
     /// Set once it is revoked.
     pub revocation: Option<CertificateRevocation>,
     /// The entry that issued or revoked it.
@@ -287,7 +287,7 @@ pub struct Certificate {
 /// The revocation of a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CertificateRevocation {
-    /// Cluster time of the revocation.
+    /// The time of the revocation.
     pub at: Time,
     /// The reason for the CRL.
     pub reason: RevocationReason,
@@ -296,6 +296,22 @@ pub struct CertificateRevocation {
 /// The certificates that a CA revoked before its key was imported. Their expiry is unknown, so they are kept as long as
 /// the key.
 pub type ImportedCrl = ca::pki::RevocationList;
+
+impl Certificate {
+    /// Returns whether the certificate expired at least `period` ago, in both wall time and running time. Unlike a
+    /// `LaterDeadline`, this waits for wall time without limit, because verifiers go by the dates in the certificate.
+    #[must_use]
+    pub fn has_expired_for(&self, period: Millis, now: Moment) -> bool {
+        let end = self.not_after.after(period);
+        end <= now.wall && self.created.until(end).has_passed_for_good(now)
+    }
+
+    /// Returns whether the certificate has not expired, or has only expired by clocks that may be ahead.
+    #[must_use]
+    pub fn may_be_valid(&self, now: Moment) -> bool {
+        !self.has_expired_for(Millis(1), now)
+    }
+}
 
 impl CertificateIssuer {
     /// Returns the version that signs certificates, with its number.

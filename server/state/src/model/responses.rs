@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use types::credential::CredentialType;
 use types::detection::{EvidenceSource, ResponseStep};
-use types::{AgentName, NamespaceName, Principal, Revision, Time};
+use types::{AgentName, LaterDeadline, Moment, NamespaceName, Principal, Revision, Time};
 
 use super::FindingId;
 
@@ -38,10 +38,10 @@ pub struct Response {
     pub agents: Option<BTreeSet<AgentName>>,
     /// Whether it is in effect.
     pub state: ResponseState,
-    /// The leader's time when it started.
-    pub created: Time,
+    /// When it started.
+    pub created: Moment,
     /// When it expires.
-    pub expires: Time,
+    pub expires: LaterDeadline,
     /// When every connected node and agent first enforced it.
     pub effective: Option<Time>,
     /// The entry that last changed its steps, agents or state.
@@ -68,7 +68,7 @@ pub enum ResponseState {
     /// It reached its expiry time.
     Expired {
         /// When it ended.
-        at: Time,
+        at: Moment,
     },
     /// A person ended it.
     Undone {

@@ -1,7 +1,7 @@
 //! Quarantined and revoked SVIDs.
 
 use serde::{Deserialize, Serialize};
-use types::{NamespaceName, Principal, Revision, Time};
+use types::{LaterDeadline, Moment, NamespaceName, Principal, Revision, Time};
 
 /// A change to the quarantined and revoked SVIDs of a namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -36,10 +36,10 @@ pub struct SvidRevocation {
     /// SVIDs issued up to this sequence number are revoked. `None` for a quarantine, which covers all SVIDs and blocks
     /// issuance.
     pub max_sequence: Option<u64>,
-    /// Cluster time at which the row took effect.
+    /// When the row took effect.
     pub since: Time,
     /// When all affected SVIDs will have expired. `None` for a quarantine, which lasts until it is released.
-    pub expires: Option<Time>,
+    pub expires: Option<LaterDeadline>,
     /// The principal that quarantined or revoked. A release keeps it.
     pub actor: Principal,
     /// Whether `actor` was an admin at the time. Only an admin can release such a quarantine.
@@ -53,7 +53,7 @@ pub struct SvidRevocation {
 impl SvidRevocation {
     /// Whether all affected SVIDs have expired, so that the row can be removed.
     #[must_use]
-    pub fn is_expired(&self, now: Time) -> bool {
-        self.expires.is_some_and(|expires| expires <= now)
+    pub fn is_expired(&self, now: Moment) -> bool {
+        self.expires.is_some_and(|expires| expires.has_passed(now))
     }
 }

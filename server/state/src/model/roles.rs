@@ -1,7 +1,7 @@
 //! Commands that grant and revoke role bindings.
 
 use serde::{Deserialize, Serialize};
-use types::{Binding, Budget, Revision, Time};
+use types::{Binding, Budget, EarlierDeadline, Moment, Revision, Time};
 
 /// A change to a role binding.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ pub struct RoleGrant {
     /// When the role was granted.
     pub at: Time,
     /// When the binding expires, or `None` if it is permanent.
-    pub expires: Option<Time>,
+    pub expires: Option<EarlierDeadline>,
     /// The entry that granted the role.
     pub revision: Revision,
     /// The plaintext budget of each caller that holds the binding, if any.
@@ -42,7 +42,7 @@ pub struct RoleGrant {
 impl RoleGrant {
     /// Whether the binding no longer has any effect at `now`.
     #[must_use]
-    pub fn has_expired(&self, now: Time) -> bool {
-        self.expires.is_some_and(|expires| expires <= now)
+    pub fn has_expired(&self, now: Moment) -> bool {
+        self.expires.is_some_and(|expires| expires.has_passed(now))
     }
 }

@@ -1,7 +1,7 @@
 //! Usage quota and activity counters of key versions.
 
 use serde::{Deserialize, Serialize};
-use types::{KeyId, KeyName, NamespaceName, NodeId, Time};
+use types::{KeyId, KeyName, Moment, NamespaceName, NodeId, RunningTime, Time};
 
 use super::{BudgetAccount, BudgetLease};
 
@@ -44,7 +44,7 @@ pub enum UsageCommand {
     /// Removes the counts of budget periods that have ended.
     PruneBudgets,
     /// Gives back this many unused items of the period that ends at this time. It must never be retried.
-    ReturnBudget(BudgetAccount, Time, u64),
+    ReturnBudget(BudgetAccount, RunningTime, u64),
 }
 
 /// The position up to which key uses in a node's audit log are counted.
@@ -53,14 +53,14 @@ pub struct ActivityCursor {
     /// Index of the first uncounted record.
     pub next_record: u64,
     /// Every request that the node served before this time is counted.
-    pub through: Time,
+    pub through: Moment,
 }
 
 /// The most recent key use in a namespace. It is stored so that an in-use check need not scan all keys.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LastUse {
-    /// Cluster time of the use.
-    pub at: Time,
+    /// When it was used.
+    pub at: Moment,
     /// The key that was used. It may no longer exist.
     pub key: KeyId,
     /// The version that was used.
@@ -70,6 +70,6 @@ pub struct LastUse {
 /// The time since which usage data is complete. Some earlier uses were lost with a node's audit log or in a restore.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ActivityCoverage {
-    /// Start of complete usage data, in cluster time.
-    pub since: Time,
+    /// Start of complete usage data.
+    pub since: Moment,
 }

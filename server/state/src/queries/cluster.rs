@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use types::{Generation, Millis, NodeId, Reason, Refusal, ResourceKind, Revision, Sequence, Time, TrustDomain};
+use types::{Generation, Millis, Moment, NodeId, Reason, Refusal, ResourceKind, Revision, Sequence, Time, TrustDomain};
 
-use crate::model::{ClockJump, Cluster, ClusterLimits, Node, PendingClockJump, RemovedNode, Report, Settings};
+use crate::model::{Cluster, ClusterLimits, Node, RemovedNode, Report, Settings};
 use crate::store::State;
 
 impl State {
@@ -74,22 +74,16 @@ impl State {
         next.map_err(|error| Refusal::new(Reason::LimitExceeded, error.to_string()))
     }
 
-    /// Returns cluster time, against which all deadlines are checked.
+    /// Returns the time of the last applied entry, against which deadlines are checked (`docs/spec/time.md`).
     #[must_use]
-    pub fn time(&self) -> Time {
+    pub fn now(&self) -> Moment {
         self.progress().time
     }
 
-    /// Returns the clock jump that a majority of nodes has not accepted yet. Irreversible actions wait for it.
+    /// Returns the wall time of the last applied entry. It can move by any amount, in either direction.
     #[must_use]
-    pub fn pending_clock_jump(&self) -> Option<PendingClockJump> {
-        self.progress().pending_jump
-    }
-
-    /// Returns the clock jump that no admin has confirmed yet. Destructions wait for it.
-    #[must_use]
-    pub fn unconfirmed_clock_jump(&self) -> Option<ClockJump> {
-        self.progress().unconfirmed_jump
+    pub fn time(&self) -> Time {
+        self.now().wall
     }
 
     /// Returns the cluster version, at which all nodes apply entries. A state without that row has version 1.

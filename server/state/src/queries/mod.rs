@@ -1,6 +1,5 @@
 //! The queries that almost every area needs, and pagination. Other queries are in the area that writes their rows.
 
 mod cluster;
-mod earliest_time;
 mod namespaces;
 pub(crate) mod page;

@@ -94,11 +94,11 @@ impl State {
                 let message = format!(
                     "namespace `{name}` is scheduled for destruction at {}: an admin can cancel that with `chancery namespace \
                      restore {name}`",
-                    scheduled.due
+                    scheduled.due.time(self.now())
                 );
                 Err(Refusal::new(Reason::NamespaceClosed, message))
             }
-            Some(NamespaceLifecycle::Destroyed { at, .. }) => Err(destroyed_error(name, at)),
+            Some(NamespaceLifecycle::Destroyed { at, .. }) => Err(destroyed_error(name, at.wall)),
             Some(NamespaceLifecycle::Active) | None => Ok(()),
         }
     }
@@ -109,7 +109,7 @@ impl State {
     /// Returns `NamespaceClosed` if it is.
     pub fn check_not_destroyed(&self, name: &NamespaceName) -> Result<(), Refusal> {
         match self.namespace(name).map(|row| row.lifecycle) {
-            Some(NamespaceLifecycle::Destroyed { at, .. }) => Err(destroyed_error(name, at)),
+            Some(NamespaceLifecycle::Destroyed { at, .. }) => Err(destroyed_error(name, at.wall)),
             Some(NamespaceLifecycle::Active | NamespaceLifecycle::DestroyScheduled(_)) | None => Ok(()),
         }
     }

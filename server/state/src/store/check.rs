@@ -2,6 +2,7 @@
 //! and for debugging.
 
 use super::State;
+use super::codec::RowFormat;
 use super::row_sum::RowSum;
 use super::schema::PROGRESS;
 use super::snapshot::decode_any_row;
@@ -23,7 +24,7 @@ impl State {
         // Rebuild the state row by row, as the snapshot reader does.
         let mut rebuilt = Self::new();
         for row in self.encoded_rows() {
-            decode_any_row(&row).map_err(|error| error.to_string())?(&mut rebuilt);
+            decode_any_row(&row, RowFormat::Current).map_err(|error| error.to_string())?(&mut rebuilt);
         }
         match self.indexes.first_difference(&rebuilt.indexes) {
             Some(name) => Err(format!("index {name} does not match its table")),

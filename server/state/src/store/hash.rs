@@ -13,11 +13,12 @@ impl State {
         self.sum_except(&[], &self.progress).to_bytes()
     }
 
-    /// Returns the hash of the state without the log index, the idempotency table and the audit frontier. A refused
+    /// Returns the hash of the state without the log index, the time, the idempotency table and the audit frontier. A refused
     /// entry leaves this hash unchanged.
     #[must_use]
     pub fn content_hash(&self) -> [u8; 32] {
-        let progress = Progress { index: 0, audit: audit::Frontier::default(), ..self.progress.clone() };
+        let Progress { index, time, leader_uptime, audit, .. } = Progress::default();
+        let progress = Progress { index, time, leader_uptime, audit, ..self.progress.clone() };
         self.sum_except(&[self.idempotency_table.number(), self.horizon_table.number()], &progress).to_bytes()
     }
 

@@ -7,7 +7,6 @@ mod check;
 pub mod codec;
 mod hash;
 pub(crate) mod indexes;
-pub(crate) mod rewind;
 mod row_sum;
 mod schema;
 pub(crate) mod snapshot;

@@ -1,7 +1,7 @@
 //! The declaration of every table (`docs/spec/state.md` §6).
 //!
 //! A table's line in `tables!` yields its field of [`State`], its accessor, and its part in the state hash, the
-//! consistency check, resets of cluster time and snapshots, and therefore in backups.
+//! consistency check and snapshots, and therefore in backups.
 
 use audit::LogName;
 use ca::{RevocationTarget, Serial};
@@ -13,9 +13,8 @@ use types::{
     RequestId, Revision, RuleName, Scope, SpkiHash, SubjectHash, TokenId, TrustDomain, WindowName,
 };
 
-use super::codec::{DecodeError, decode_row};
+use super::codec::{DecodeError, RowFormat, decode_row};
 use super::indexes::Indexes;
-use super::rewind::Correction;
 use super::row_sum::RowSum;
 use super::table::{AnyTable, HotTable, Table};
 use crate::model::{AccessItem, BudgetAccount, BudgetPeriod, Creators, ExternalAuthorities, LoginRole, Mount};
@@ -75,34 +74,23 @@ macro_rules! tables {
             /// Returns the function that decodes a row of the table with the given number.
             pub(super) fn row_decoder(number: u8) -> Option<RowDecoder> {
                 let decoder: RowDecoder = match number {
-                    PROGRESS => |bytes, _| {
-                        let ((), row) = decode_row(bytes)?;
+                    PROGRESS => |bytes, format, _| {
+                        let ((), row) = decode_row(bytes, format)?;
                         Ok(Box::new(|state: &mut Self| state.progress = row))
                     },
-                    $($number => |bytes, hash| {
-                        let (key, row) = decode_row(bytes)?;
+                    $($number => |bytes, format, hash| {
+                        let (key, row) = decode_row(bytes, format)?;
                         Ok(Box::new(move |state: &mut Self| {
                             let put: fn(&mut Self, $key, $row) = tables!(@put $kind $writers);
-                            state.$table.add_next_row_hash(&hash);
+                            if format == RowFormat::Current {
+                                state.$table.add_next_row_hash(&hash);
+                            }
                             put(state, key, row);
                         }))
                     },)*
                     _ => return None,
                 };
                 Some(decoder)
-            }
-
-            /// Corrects the times in every table, and returns the number of rows that changed.
-            pub(crate) fn correct_times(&mut self, correction: &Correction) -> u64 {
-                let mut count = 0;
-                $(
-                    let put: fn(&mut Self, $key, $row) = tables!(@put $kind $writers);
-                    for (key, row) in correction.changed_rows(&self.$table) {
-                        put(self, key, row);
-                        count += 1;
-                    }
-                )*
-                count
             }
 
             $(
@@ -157,7 +145,7 @@ macro_rules! tables {
 }
 
 /// Decodes a key and a row, given the hash of the whole encoded row.
-type RowDecoder = fn(&[u8], RowSum) -> Result<DecodedRow, DecodeError>;
+type RowDecoder = fn(&[u8], RowFormat, RowSum) -> Result<DecodedRow, DecodeError>;
 
 /// Inserts a decoded row.
 pub(super) type DecodedRow = Box<dyn FnOnce(&mut State) + Send>;
@@ -207,7 +195,7 @@ tables! {
     /// Leased usage quota, for keys whose usage is counted.
     29 usage_table: HotTable<VersionKey, kms::VersionUsage>, custom(State::put_usage);
     /// Counters for versions that were used, including refused uses.
-    30 activity_table: HotTable<VersionKey, kms::VersionActivity>, plain(put_activity);
+    30 activity_table: HotTable<VersionKey, kms::VersionActivity<types::Moment>>, plain(put_activity);
     31 activity_cursor_table: Table<NodeId, ActivityCursor>, plain(put_activity_cursor);
     /// Empty while usage data is complete since the cluster was initialized.
     32 activity_coverage_row: HotTable<(), ActivityCoverage>, single(put_activity_coverage);
@@ -240,8 +228,8 @@ tables! {
     /// Keyed by identity provider and SCIM ID.
     47 scim_group_table: Table<(IdentityProviderName, String), ScimGroup>,
         indexed(put_scim_group, remove_scim_group, scim.set_group);
-    48 signals_table: HotTable<Principal, Signals>, indexed(put_signals, remove_signals, scim.set_signals);
-    49 posture_table: HotTable<AgentName, PostureReport>, plain(put_posture, remove_posture);
+    48 signals_table: HotTable<Principal, Signals<types::Moment>>, indexed(put_signals, remove_signals, scim.set_signals);
+    49 posture_table: HotTable<AgentName, PostureReport<types::Moment>>, plain(put_posture, remove_posture);
     50 rule_table: Table<RuleName, Authored<String>>, plain(put_rule, remove_rule);
     51 indicator_list_table: Table<IndicatorListName, Authored<Vec<String>>>,
         plain(put_indicator_list, remove_indicator_list);

@@ -8,13 +8,15 @@ use std::sync::mpsc;
 use std::thread;
 
 use super::State;
-use super::codec::{DecodeError, encode_row};
+use super::codec::{DecodeError, RowFormat, encode_row};
 use super::row_sum::RowSum;
 use super::schema::{DecodedRow, PROGRESS, RETIRED};
 use super::table::AnyTable;
 
 /// Prefix of every snapshot. The last byte is the format version.
-const MAGIC: [u8; 8] = *b"CHYSTAT\x01";
+const MAGIC: [u8; 8] = *b"CHYSTAT\x02";
+/// Prefix of the snapshots of 0.2.0, whose backups must still restore.
+const MAGIC_0_2_0: [u8; 8] = *b"CHYSTAT\x01";
 
 /// Row length that marks the end of the rows.
 const END: u32 = 0;
@@ -38,7 +40,7 @@ pub enum SnapshotError {
     #[error("cannot read snapshot: {0}")]
     Io(#[from] io::Error),
     /// The magic bytes or the format version do not match.
-    #[error("not a version 1 state snapshot")]
+    #[error("not a state snapshot of a version that this build reads")]
     Magic,
     /// A row is invalid.
     #[error("invalid snapshot: {0}")]
@@ -98,15 +100,20 @@ pub fn write_snapshot(state: &State, sink: &mut dyn FnMut(&[u8]) -> io::Result<(
 /// # Errors
 /// Returns an error if the input is not exactly one valid snapshot.
 pub fn read_snapshot(reader: &mut dyn Read) -> Result<State, SnapshotError> {
-    if read_array::<8>(reader)? != MAGIC {
-        return Err(SnapshotError::Magic);
-    }
+    let format = match read_array(reader)? {
+        MAGIC => RowFormat::Current,
+        MAGIC_0_2_0 => RowFormat::Release020,
+        _ => return Err(SnapshotError::Magic),
+    };
     let mut sum = RowSum::default();
-    let (state, rows) =
-        thread::scope(|scope| read_rows(reader, &[spawn_decoder(scope)?, spawn_decoder(scope)?], &mut sum))?;
+    let (state, rows) = thread::scope(|scope| {
+        read_rows(reader, format, &[spawn_decoder(scope, format)?, spawn_decoder(scope, format)?], &mut sum)
+    })?;
     let expected_rows = u64::from_be_bytes(read_array(reader)?);
     let hash: [u8; 32] = read_array(reader)?;
-    sum.merge(&state.sum_except(&[], &state.progress));
+    if format == RowFormat::Current {
+        sum = state.sum_except(&[], &state.progress);
+    }
     if expected_rows != rows || hash != sum.to_bytes() {
         return Err(SnapshotError::Hash);
     }
@@ -127,10 +134,10 @@ impl State {
 }
 
 /// Decodes and hashes one of the rows from [`State::encoded_rows`].
-pub(super) fn decode_any_row(row: &[u8]) -> Result<DecodedRow, RowError> {
+pub(super) fn decode_any_row(row: &[u8], format: RowFormat) -> Result<DecodedRow, RowError> {
     let (&table, bytes) = row.split_first().ok_or(RowError::Empty)?;
     let decode = State::row_decoder(table).ok_or(RowError::UnknownTable(table))?;
-    decode(bytes, RowSum::from_row(row)).map_err(|error| RowError::Malformed(table, error))
+    decode(bytes, format, RowSum::from_row(row)).map_err(|error| RowError::Malformed(table, error))
 }
 
 fn encode_table(table: &dyn AnyTable) -> impl Iterator<Item = Vec<u8>> {
@@ -138,16 +145,22 @@ fn encode_table(table: &dyn AnyTable) -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// Reads all rows, and returns the state and the row count. The decoders take turns, and this thread inserts the rows
-/// in their original order. Rows of the retired table are only added to `skipped`.
-fn read_rows(reader: &mut dyn Read, decoders: &[Decoder], skipped: &mut RowSum) -> Result<(State, u64), SnapshotError> {
+/// in their original order. Rows of 0.2.0 change when they are converted, so their hashes are added to `old_sum`.
+fn read_rows(
+    reader: &mut dyn Read,
+    format: RowFormat,
+    decoders: &[Decoder],
+    old_sum: &mut RowSum,
+) -> Result<(State, u64), SnapshotError> {
     let mut state = State::new();
     let mut rows = 0_u64;
     let mut pending = VecDeque::new();
     for (batches, results) in decoders.iter().cycle() {
         let (mut batch, is_last) = read_batch(reader)?;
         rows = rows.saturating_add(batch.len() as u64);
-        for row in batch.extract_if(.., |row| row.first() == Some(&RETIRED)) {
-            skipped.merge(&RowSum::from_row(&row));
+        if format == RowFormat::Release020 {
+            batch.iter().for_each(|row| old_sum.merge(&RowSum::from_row(row)));
+            batch.retain(|row| row.first() != Some(&RETIRED));
         }
         // A decoder stops early only if it panics. Receiving its result then fails.
         let _ = batches.send(batch);
@@ -180,12 +193,12 @@ fn read_batch(reader: &mut dyn Read) -> Result<(Vec<Vec<u8>>, bool), SnapshotErr
 }
 
 /// Starts a thread that runs until the result is dropped.
-fn spawn_decoder<'scope>(scope: &'scope thread::Scope<'scope, '_>) -> io::Result<Decoder> {
+fn spawn_decoder<'scope>(scope: &'scope thread::Scope<'scope, '_>, format: RowFormat) -> io::Result<Decoder> {
     let (batches, inputs) = mpsc::channel::<Vec<Vec<u8>>>();
     let (outputs, results) = mpsc::channel();
     thread::Builder::new().name("snapshot-rows".to_owned()).spawn_scoped(scope, move || {
         for batch in inputs {
-            let _ = outputs.send(batch.iter().map(|row| decode_any_row(row)).collect());
+            let _ = outputs.send(batch.iter().map(|row| decode_any_row(row, format)).collect());
         }
     })?;
     Ok((batches, results))
@@ -206,7 +219,7 @@ mod tests {
         let state = State::new();
         let last = state.tables().last().expect("has tables").number();
         for number in 0..=u8::MAX {
-            let error = decode_any_row(&[number]).map(drop).expect_err("the row has no contents");
+            let error = decode_any_row(&[number], RowFormat::Current).map(drop).expect_err("the row has no contents");
             let is_declared = (1..=last).contains(&number) && number != RETIRED;
             assert_eq!(error == RowError::UnknownTable(number), !is_declared, "{error}");
         }

@@ -93,7 +93,7 @@ impl State {
         self.indexes.key_memory.replace(namespace, bytes, 0);
         self.key_table.remove(&row_key);
         self.indexes.key_ids.remove(&id);
-        self.indexes.destroyed_keys.remove(&(at.now, id));
+        self.indexes.destroyed_keys.remove(&(at.now.running, id));
     }
 
     /// Stores the usage quota granted for a key version.

@@ -52,12 +52,14 @@ fn create(cluster: &mut Cluster, holder: &str, id: u8, origin: TokenOrigin) -> R
         principal: Principal::parse(holder).expect("valid principal"),
         authentication: Authentication { kind: CredentialKind::Login, ..Authentication::default() },
         origin,
-        expires: cluster.state.time().after(Millis::from_hours(1)),
+        expires: cluster.state.now().at_most(Millis::from_hours(1)),
     });
     execute_as(cluster, holder, AccessTokenCommand::Create { id: TokenId([id; 16]), token }).map(drop)
 }
 
-fn rejection(cluster: &Cluster, id: u8, now: Time) -> Option<&'static str> {
+/// Returns why a token is rejected once the cluster has run until `time`.
+fn rejection(cluster: &Cluster, id: u8, time: Time) -> Option<&'static str> {
+    let now = cluster.state.now().after(time.since(cluster.state.time()));
     cluster.state.access_token_rejection(cluster.state.access_token(&TokenId([id; 16])).expect("row exists"), now)
 }
 
@@ -145,6 +147,32 @@ fn one_user_cannot_use_up_the_logins() {
     }
     assert_eq!(create(&mut cluster, ALICE, 255, TokenOrigin::IdToken), Err(Reason::LimitExceeded));
     assert_eq!(create(&mut cluster, "users/corp/bob", 255, TokenOrigin::IdToken), Ok(()));
+}
+
+#[test]
+fn login_from_clocks_that_were_ahead_ends_by_running_time() {
+    let mut cluster = cluster_with_provider();
+    cluster.set_clocks(INIT_TIME.after(Millis::from_days(365)));
+    assert_eq!(create(&mut cluster, ALICE, 1, TokenOrigin::IdToken), Ok(()));
+    cluster.set_clocks(INIT_TIME);
+    let end = INIT_TIME.after(Millis::from_hours(1));
+    assert_eq!([end.before(Millis(1)), end].map(|time| rejection(&cluster, 1, time)), [None, Some("expired")]);
+    cluster.advance_to(end);
+    assert_eq!(create(&mut cluster, ALICE, 2, TokenOrigin::IdToken), Ok(()));
+    assert_eq!(cluster.state.access_token(&TokenId([1; 16])), None);
+}
+
+#[test]
+fn logins_that_expired_during_downtime_do_not_count_and_can_be_revoked() {
+    let mut cluster = cluster_with_provider();
+    for id in (0..=u8::MAX).take(LOGINS_PER_USER_MAX) {
+        assert_eq!(create(&mut cluster, ALICE, id, TokenOrigin::IdToken), Ok(()));
+    }
+    cluster.set_clocks(INIT_TIME.after(Millis::from_hours(2)));
+    assert_eq!(create(&mut cluster, ALICE, 255, TokenOrigin::IdToken), Ok(()));
+    cluster.execute(AccessTokenCommand::Revoke { id: TokenId([1; 16]) }).expect("revokes");
+    cluster.set_clocks(INIT_TIME);
+    assert_eq!([0, 1].map(|id| rejection(&cluster, id, INIT_TIME)), [None, Some("revoked")]);
 }
 
 #[test]

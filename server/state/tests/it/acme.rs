@@ -6,7 +6,7 @@ use ca::acme::{AccountKey, ChallengeKind, Problem, ProblemType, challenge_token}
 use ca::pki::{CertificateName, Profile, RevocationReason};
 use state::limits::{ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX, CERTIFICATE_NAMES_MAX};
 use state::rows::{AcmeKeySettings, AcmeStatus};
-use state::{AcmeChange, AcmeCommand, AcmeFailure, CertificateProfileCommand, Proposal, Reply};
+use state::{AcmeChange, AcmeCommand, AcmeFailure, CertificateProfileCommand, Reply};
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, NamespaceName, NodeId, Principal, Time};
 
 use crate::common::{Cluster, INIT_TIME, ns, proposal, short_or_long};
@@ -36,8 +36,7 @@ fn key(number: u8) -> AccountKey {
 }
 
 fn propose(cluster: &mut Cluster, actor: Principal, command: AcmeCommand) -> Outcome {
-    let at = cluster.state.time().max(INIT_TIME);
-    let reply = cluster.propose(Proposal { at, ..proposal(actor, command.into()) }).reply;
+    let reply = cluster.propose(proposal(actor, command.into())).reply;
     reply.map_err(|refusal| Problem::from_refusal(&refusal).kind.as_str())
 }
 
@@ -85,7 +84,11 @@ fn finalize(number: u8, name: &str) -> AcmeChange {
 }
 
 fn status(cluster: &Cluster, number: u8) -> Option<AcmeStatus> {
-    cluster.state.acme_order(&pay(), account(1), order(number)).ok().map(|row| row.status(INIT_TIME))
+    cluster
+        .state
+        .acme_order(&pay(), account(1), order(number))
+        .ok()
+        .map(|row| row.status(types::Moment::start(INIT_TIME)))
 }
 
 fn set_profile(cluster: &mut Cluster, acme: bool) {
@@ -307,6 +310,9 @@ fn leader_prunes_orders_keys_and_accounts() {
     let mut cluster = cluster("example.org");
     send(&mut cluster, 1, new_order(1, &[NAME])).expect("ordered");
     send(&mut cluster, 2, AcmeChange::Deactivate).expect("deactivated");
+    cluster.set_clocks(day(1_000));
+    assert!(!cluster.state.acme_prune_due(), "the clocks may be wrong");
+    cluster.set_clocks(INIT_TIME);
     let mut prune_at = |time: Time| {
         cluster.advance_to(time);
         let is_due = cluster.state.acme_prune_due();

@@ -8,7 +8,7 @@ use state::{
     Command, KeyCommand, NamespaceCommand, NamespaceSettings, NodeCommand, NodeReport, Reply, State, UsageCommand,
     read_snapshot,
 };
-use types::{KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, Time};
+use types::{KeyId, KeyName, Millis, Moment, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, Time};
 
 const ID: KeyId = KeyId([8; 16]);
 const NODE: NodeId = NodeId(1);
@@ -38,11 +38,18 @@ fn cluster_with_key() -> Cluster {
     cluster
 }
 
-/// Commits a node report with the given clock and audit log size.
-fn report_audit_size(cluster: &mut Cluster, clock: Time, audit_size: u64) {
-    let steady = Some(state::SteadyTime { time: clock, epoch: cluster.state.time_epoch(), is_lower_bound: false });
-    let report = NodeReport { audit_size, steady, ..node_report(NODE, clock) };
-    cluster.send_report(report).reply.expect("report is accepted");
+/// Lets the cluster run until `time`, and commits a node report with the given audit log size.
+fn report_audit_size(cluster: &mut Cluster, time: Time, audit_size: u64) {
+    let report = NodeCommand::Report(NodeReport { audit_size, ..node_report(NODE, time) });
+    let running = cluster.state.now().running.after(time.since(cluster.state.time()));
+    let uptime = Some(state::Uptime { process: 1, elapsed: running.since(Moment::start(INIT_TIME).running) });
+    let request = state::Proposal { uptime, ..proposal(Principal::Node(NODE), report.into()) };
+    cluster.propose(request).reply.expect("report is accepted");
+}
+
+/// Commits a node report that sets wall time.
+fn report_clock(cluster: &mut Cluster, clock: Time, audit_size: u64) {
+    cluster.send_report(NodeReport { audit_size, ..node_report(NODE, clock) }).reply.expect("report is accepted");
 }
 
 fn count_uses(cluster: &mut Cluster, from: u64, upto: u64, uses: &[(u32, VersionActivity)]) -> Result<Reply, Refusal> {
@@ -102,7 +109,6 @@ fn retiring_recently_used_version_requires_force() {
         let mut cluster = cluster_with_key();
         report_audit_size(&mut cluster, INIT_TIME, 1);
         count_uses(&mut cluster, 0, 1, &[one_decryption(INIT_TIME)]).expect("counted");
-        // This report causes a pending clock jump. Idle time is still measured against the new cluster time.
         let later = INIT_TIME.after(Millis::from_days(6));
         report_audit_size(&mut cluster, later, 1);
         let raised = raise_min_version(&mut cluster, force);
@@ -122,6 +128,22 @@ fn retiring_recently_used_version_requires_force() {
         report_audit_size(&mut cluster, later.after(DAY), 1);
         raise_min_version(&mut cluster, false).expect("version has been idle for a week");
         disable_and_destroy(&mut cluster, false).expect("version has been idle for a week");
+    }
+}
+
+#[test]
+fn idle_time_ignores_the_clocks() {
+    let ahead = INIT_TIME.after(Millis::from_days(365));
+    for (at_use, afterward) in [(INIT_TIME, ahead), (ahead, INIT_TIME)] {
+        let mut cluster = cluster_with_key();
+        report_clock(&mut cluster, at_use, 1);
+        count_uses(&mut cluster, 0, 1, &[one_decryption(at_use)]).expect("counted");
+        report_clock(&mut cluster, afterward, 2);
+        count_uses(&mut cluster, 1, 2, &[]).expect("counted");
+        report_audit_size(&mut cluster, afterward.after(Millis::from_days(6)), 2);
+        assert_eq!(raise_min_version(&mut cluster, false).map_err(|refusal| refusal.reason), Err(Reason::VersionInUse));
+        report_audit_size(&mut cluster, afterward.after(Millis::from_days(7)), 2);
+        raise_min_version(&mut cluster, false).expect("version has been idle for a week");
     }
 }
 

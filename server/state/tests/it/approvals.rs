@@ -16,13 +16,11 @@ use state::{
 };
 use types::approvals::{change_bytes, signed_bytes};
 use types::{
-    Action, Binding, Millis, NamespaceName, OperatorName, Principal, Reason, Refusal, Revision, Role, Scope, SpkiHash,
-    Time, TokenId,
+    Action, Binding, Millis, Moment, NamespaceName, OperatorName, Principal, Reason, Refusal, Revision, Role, Scope,
+    SpkiHash, Time, TokenId,
 };
 
-use crate::common::{
-    Cluster, join_token, new_generation, node_info, node_report, proposal, refusal_reason, request_id, root,
-};
+use crate::common::{Cluster, join_token, new_generation, node_info, proposal, refusal_reason, request_id, root};
 use crate::policies::apply_policies;
 use crate::roles::{binding, create_group, update_group};
 
@@ -181,7 +179,8 @@ fn two_approvals_authorize_one_change_once() {
     );
     fixture.send(DESTROY, b"default", destroy_namespace("default")).expect("approved change is executed");
     // A caller that missed the response can repeat the change without a new approval.
-    let pending_count = |fixture: &ApprovalFixture| fixture.cluster.state.approvals(None, 9, Time(0)).items.len();
+    let pending_count =
+        |fixture: &ApprovalFixture| fixture.cluster.state.approvals(None, 9, fixture.cluster.state.now()).items.len();
     let before = fixture.cluster.state.content_hash();
     fixture.send(DESTROY, b"default", destroy_namespace("default")).expect("change is already in effect");
     assert_eq!(
@@ -199,26 +198,52 @@ fn two_approvals_authorize_one_change_once() {
     fixture.cluster.state.check().expect("valid");
 }
 
-/// In a paused virtual machine, only the wall clock advances.
 #[test]
-fn wall_clocks_that_are_ahead_end_approvals_but_allow_new_ones() {
+fn approval_works_again_when_clocks_return() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let time = fixture.cluster.state.time();
-    let epoch = fixture.cluster.state.time_epoch();
-    let pause_after_approval = |fixture: &mut ApprovalFixture, clock: Time| {
-        let approval_id = fixture.request_approval(DESTROY, b"default");
-        fixture.approve("alice", approval_id).expect("approves");
-        let steady = Some(state::SteadyTime { time, epoch, is_lower_bound: false });
-        let report = node_report(types::NodeId(1), clock);
-        fixture.cluster.send_report(state::NodeReport { steady, ..report }).reply.expect("reports");
-        refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default")))
-    };
-    // Alice's credential expires after 30 days, so the second approval outlasts it.
-    let clock = time.after(Millis::from_days(30)).before(Millis::from_hours(1));
-    for clock in [clock, clock.after(Millis::from_hours(2))] {
-        assert_eq!(pause_after_approval(&mut fixture, clock), Some(Reason::ApprovalRequired));
+    let approval_id = fixture.request_approval(DESTROY, b"default");
+    fixture.approve("alice", approval_id).expect("approves");
+    fixture.cluster.set_clocks(time.after(Millis::from_days(20)));
+    let refused = fixture.send(DESTROY, b"default", destroy_namespace("default"));
+    assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired));
+    let meanwhile = fixture.request_approval(DESTROY, b"other");
+
+    fixture.cluster.set_clocks(time);
+    fixture.send(DESTROY, b"default", destroy_namespace("default")).expect("was not deleted");
+    fixture.approve("alice", meanwhile).expect("is pending, although it is dated in the future");
+    fixture.cluster.run_for(APPROVAL_TTL);
+    assert_eq!(refusal_reason(fixture.approve("bob", meanwhile)), Some(Reason::NotFound));
+}
+
+#[test]
+fn wrong_clocks_neither_end_a_suspension_nor_extend_it_for_long() {
+    let ahead = Millis::from_days(365);
+    for (before, after, length) in [(Millis::ZERO, ahead, 1), (ahead, Millis::ZERO, 2)] {
+        let ApprovalFixture { mut cluster, .. } = ApprovalFixture::with_threshold(0);
+        let time = cluster.state.time();
+        let alice = Principal::Operator(operator_name("alice"));
+        let is_suspended = |cluster: &Cluster| cluster.state.suspension_end(&alice, cluster.state.now()).is_some();
+        cluster.set_clocks(time.after(before));
+        cluster.execute(OperatorCommand::Suspend { name: operator_name("alice") }).expect("suspends");
+        cluster.set_clocks(time.after(after));
+        cluster.run_for(Millis(OPERATOR_SUSPENSION.0 * length - 1));
+        assert!(is_suspended(&cluster));
+        cluster.run_for(Millis(1));
+        assert!(!is_suspended(&cluster));
     }
-    assert_eq!(pause_after_approval(&mut fixture, clock), None);
+}
+
+#[test]
+fn renewal_under_slow_clocks_does_not_shorten_an_enrollment() {
+    let ApprovalFixture { mut cluster, .. } = ApprovalFixture::with_threshold(0);
+    let time = cluster.state.time();
+    let name = operator_name("alice");
+    cluster.set_clocks(time.before(Millis::from_days(365)));
+    let expires = cluster.state.time().after(Millis::from_days(90));
+    cluster.execute(OperatorCommand::Renew { name: name.clone(), expires }).expect("renews");
+    cluster.set_clocks(time);
+    assert_eq!(cluster.state.check_credential(&Principal::Operator(name), cluster.state.now()), Ok(()));
 }
 
 #[test]
@@ -242,7 +267,7 @@ struct GuardedChange {
 }
 
 /// Returns changes that no other test in this file covers.
-fn guarded_changes() -> [GuardedChange; 5] {
+fn guarded_changes() -> [GuardedChange; 4] {
     let lower = |settings| GuardedChange {
         action: Action::UpdateNamespace,
         command: Command::Namespace(NamespaceCommand::Update { name: NamespaceName::default_namespace(), settings }),
@@ -255,11 +280,6 @@ fn guarded_changes() -> [GuardedChange; 5] {
         lower(NamespaceSettings { min_rotation_period: ROTATION_PERIOD_MIN, ..defaults() }),
         lower(NamespaceSettings { min_waiting_period: Millis::ZERO, ..defaults() }),
         GuardedChange { action: Action::ReleaseNamespace, command: release, prepare: restore_without_log },
-        GuardedChange {
-            action: Action::ResetTime,
-            command: Command::Cluster(ClusterCommand::ResetTime),
-            prepare: run_clocks_ahead,
-        },
         GuardedChange { action: Action::RotateRootKey, command: rotate_root, prepare: cancel_root_rotation },
     ]
 }
@@ -276,14 +296,6 @@ fn restore_without_log(ApprovalFixture { cluster, .. }: &mut ApprovalFixture) {
     let spki = SpkiHash([u8::try_from(generation.get()).expect("generation fits in u8"); 32]);
     let new = new_generation(generation, spki, Some(QuarantineReason::NoLog));
     cluster.propose(proposal(Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into())).reply.expect("opens");
-}
-
-/// Simulates node clocks that ran half an hour ahead and were then corrected.
-fn run_clocks_ahead(ApprovalFixture { cluster, .. }: &mut ApprovalFixture) {
-    let correct_time = cluster.state.time();
-    cluster.advance_to(correct_time.after(Millis::from_secs(1_800)));
-    let nodes: Vec<_> = cluster.state.nodes().map(|(node, _)| node).collect();
-    nodes.into_iter().for_each(|node| cluster.report(node, correct_time));
 }
 
 fn cancel_root_rotation(fixture: &mut ApprovalFixture) {
@@ -357,11 +369,7 @@ fn approval_requires_signature_of_current_admin() {
     let scope = Scope::Cluster;
     let grant = fixture.cluster.execute(RoleCommand::Grant(Binding { principal, role: Role::Admin, scope }));
     assert_eq!(refusal_reason(grant), Some(Reason::ApprovalRequired));
-    let later = fixture.cluster.state.time().after(Millis::from_days(31));
-    while fixture.cluster.state.time() < later {
-        let next = fixture.cluster.state.time().after(Millis::from_secs(1_800));
-        fixture.cluster.advance_to(next);
-    }
+    fixture.cluster.run_for(Millis::from_days(31));
     let replace_key = fixture.enrollment("bob", &P256Signer::generate());
     assert_eq!(
         refusal_reason(fixture.cluster.execute(replace_key)),
@@ -376,7 +384,7 @@ fn one_recovery_restores_a_quorum_of_admins_and_no_more() {
     let now = cluster.state.time().after(Millis::from_days(400));
     cluster.advance_to(now);
     let is_due = |item: &state::Expiry| item.kind == state::ExpiryKind::LastAdmin && item.is_due(now);
-    assert!(cluster.state.expiries(now).iter().any(is_due), "the warning outlasts the last admin");
+    assert!(cluster.state.expiries(cluster.state.now()).iter().any(is_due), "the warning outlasts the last admin");
     let rescue = operator_name("rescue");
     let expires = now.after(Millis::from_days(90));
     let seal_proof =
@@ -404,7 +412,7 @@ fn one_recovery_restores_a_quorum_of_admins_and_no_more() {
     assert_eq!(revive(&mut cluster, &rescue, "root"), Some(Reason::ApprovalRequired));
     assert_eq!(enroll_new(&mut cluster, 79), Some(Reason::ApprovalRequired));
     // Admins that got their own keys back are not flagged, so they can clear the flag.
-    assert_eq!(cluster.state.recovered_admins(now).collect::<Vec<_>>(), [&rescue]);
+    assert_eq!(cluster.state.recovered_admins(cluster.state.now()).collect::<Vec<_>>(), [&rescue]);
     let resign = OperatorCommand::Revoke { name: operator_name("bob") };
     cluster.execute_as(Principal::Operator(operator_name("bob")), resign).reply.expect("resigns");
     assert_eq!(enroll_new(&mut cluster, 79), Some(Reason::ApprovalRequired), "the waiver stays closed");
@@ -545,13 +553,11 @@ fn repeated_suspension_needs_approval_during_cooldown() {
 
     fixture.cluster.advance_to(start.after(Millis::from_secs(1_800)));
     fixture.cluster.execute(suspend()).expect("repeating it changes nothing");
-    assert_eq!(fixture.cluster.state.suspension_end(&alice, fixture.cluster.state.time()), Some(end));
-    assert_eq!(fixture.cluster.state.suspension_end(&alice, end), None);
+    assert_eq!(fixture.cluster.state.suspension_end(&alice, fixture.cluster.state.now()), Some(end));
+    assert_eq!(fixture.cluster.state.suspension_end(&alice, Moment::start(end)), None);
 
     for (time, expected) in [(end, Some(Reason::ApprovalRequired)), (end.after(OPERATOR_SUSPENSION_COOLDOWN), None)] {
-        while fixture.cluster.state.time() < time {
-            fixture.cluster.advance_to(fixture.cluster.state.time().after(Millis::from_secs(1_800)));
-        }
+        fixture.cluster.advance_to(time);
         assert_eq!(refusal_reason(fixture.cluster.execute(suspend())), expected);
     }
     fixture.cluster.state.check().expect("consistent");
@@ -650,11 +656,7 @@ fn approval_expires_after_ttl() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let approval_id = fixture.request_approval(DESTROY, b"default");
     fixture.approve("bob", approval_id).expect("approves");
-    let expiry = fixture.cluster.state.time().after(APPROVAL_TTL);
-    while fixture.cluster.state.time() < expiry {
-        let next = fixture.cluster.state.time().after(Millis::from_secs(1_800)).min(expiry);
-        fixture.cluster.advance_to(next);
-    }
+    fixture.cluster.run_for(APPROVAL_TTL);
     assert_eq!(
         refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default"))),
         Some(Reason::ApprovalRequired)
@@ -676,7 +678,10 @@ fn rules_change_only_with_approval_and_enough_admins() {
     assert_eq!(refusal_reason(fixture.cluster.execute(set(0))), Some(Reason::ApprovalRequired));
     assert_eq!(refusal_reason(change(&mut fixture, b"a", 3)), Some(Reason::PreconditionFailed), "only three admins");
     change(&mut fixture, b"b", 0).expect("change should succeed");
-    assert!(fixture.cluster.state.approvals(None, 9, Time(0)).items.is_empty(), "old signatures must not count again");
+    assert!(
+        fixture.cluster.state.approvals(None, 9, fixture.cluster.state.now()).items.is_empty(),
+        "old signatures must not count again"
+    );
     fixture.send(DESTROY, b"default", destroy_namespace("default")).expect("no approval is needed without rules");
     assert_eq!(refusal_reason(fixture.cluster.execute(request(DESTROY, b""))), Some(Reason::PreconditionFailed));
 }
@@ -788,7 +793,7 @@ impl ApprovalFixture {
     }
 
     fn validate(&self, actor: &Principal, steps: &[PlanStep]) -> PlanCheck {
-        let mut check = PlanCheck::new(&self.cluster.state, steps.len(), self.cluster.state.time());
+        let mut check = PlanCheck::new(&self.cluster.state, steps.len());
         for step in steps {
             let proposal = self.step_proposal(actor, step);
             check.run(step.0, state::codec::encode_command(&step.1), &proposal).expect("the step is valid");

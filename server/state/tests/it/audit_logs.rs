@@ -155,11 +155,10 @@ fn oldest_and_idle_sinks_are_dropped() {
     }
     assert!(!has_cursors(&cluster, "oldest") && has_cursors(&cluster, "0"));
 
-    let idle_since = cluster.state.time();
-    // Steps of an hour or less are not clock jumps.
-    for step in 1..=AUDIT_SINK_IDLE_MAX.0 / 1_800_000 + 1 {
-        cluster.advance_to(idle_since.after(Millis(step * 1_800_000)));
-    }
+    cluster.set_clocks(INIT_TIME.after(Millis::from_days(300)));
+    deliver(&mut cluster, "0", LogName::Cluster, 0);
+    assert!(has_cursors(&cluster, "1"), "a jump of the clocks should drop nothing");
+    cluster.run_for(AUDIT_SINK_IDLE_MAX);
     deliver(&mut cluster, "0", LogName::Cluster, 0);
     assert_eq!(cluster.state.sink_cursors("0").get(&LogName::Cluster), Some(&1));
     assert!(!has_cursors(&cluster, "1"));
@@ -248,7 +247,10 @@ fn node_reports_that_unsynced_records_may_be_missing() {
     assert!(may_propose(TWO) && !may_propose(NodeId(1)));
     let complete_since = cluster.state.uses_complete_since();
     assert!(leaf(propose(&mut cluster, TWO, unsynced(12))).contains(r#""missing_before":{"count":12}"#));
-    assert!(cluster.state.uses_complete_since() > complete_since, "the lost records may have been uses of a key");
+    assert!(
+        cluster.state.uses_complete_since().running > complete_since.running,
+        "the lost records may have been uses of a key"
+    );
     let repeated = propose(&mut cluster, TWO, unsynced(12));
     assert!(repeated.reply.is_ok() && repeated.record.is_none(), "{repeated:?}");
     assert_eq!(gaps(&cluster, LOG), [(12, 12, Unsynced)]);
@@ -281,4 +283,26 @@ fn lost_ranges_are_merged_and_archiving_continues_after_them() {
     let row = cluster.state.audit_log(LOG);
     assert_eq!((row.archive_start, row.archive_end), (0, 10));
     assert_eq!(row.without_lost(1..8), [1..2, 6..8]);
+}
+
+#[test]
+fn age_of_records_is_counted_in_running_time() {
+    let mut cluster = Cluster::initialized();
+    let day = Millis::from_days(1);
+    let log = LogName::Node(NodeId(1));
+    for size in 1..=1_000 {
+        // The clocks jump by a year every day. `run_for` would report an empty log.
+        let clock = INIT_TIME.after(Millis::from_days(size % 2 * 365));
+        let report = NodeReport { audit_size: size, ..node_report(NodeId(1), clock) };
+        let uptime = Some(state::Uptime { process: 77, elapsed: Millis(size * day.0) });
+        let proposal = proposal(Principal::Node(NodeId(1)), NodeCommand::Report(report).into());
+        cluster.propose(state::Proposal { uptime, ..proposal }).reply.expect("reports");
+    }
+    let row = cluster.state.audit_log(log);
+    assert!(row.sizes.len() < 150, "{}", row.sizes.len());
+    for days in [0, 1, 30, 400, 999, 1_000] {
+        let count = row.count_older_than(Millis::from_days(days), cluster.state.now().running);
+        let exact = 1_000 - days;
+        assert!((exact.saturating_sub(days / 16)..=exact).contains(&count), "{days} days: {count}");
+    }
 }

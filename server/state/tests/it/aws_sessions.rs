@@ -3,10 +3,10 @@
 
 use access::provider::ProviderConfig;
 use state::limits::AWS_REVOCATIONS_MAX;
-use state::{AccessTokenCommand, AwsSession, ClusterCommand, Command, IdentityProviderCommand, TokenOrigin};
-use types::{Authentication, IdentityProviderName, NodeId, Revision};
+use state::{AccessTokenCommand, AwsSession, Command, IdentityProviderCommand, TokenOrigin};
+use types::{Authentication, IdentityProviderName, Millis, Revision};
 
-use crate::common::{Cluster, INIT_TIME, default_ns};
+use crate::common::{Cluster, default_ns};
 use crate::compromise::remove_compromised;
 use crate::membership::join;
 use crate::responses::{HOUR, NODES, alert, as_leader, enforcing, principal};
@@ -66,12 +66,13 @@ fn session(cluster: &Cluster, user: &str, key_id: &str) -> AwsSession {
         origin,
         namespace: default_ns(),
         created: Revision(cluster.state.index()),
-        expires: at(HOUR),
+        expires: cluster.state.now().at_most(Millis::from_secs(HOUR)),
     }
 }
 
 fn is_revoked(cluster: &Cluster, session: &AwsSession) -> bool {
-    cluster.state.aws_session_rejection(session, INIT_TIME).inspect(|cause| assert_eq!(*cause, "revoked")).is_some()
+    let rejection = cluster.state.aws_session_rejection(session, cluster.state.now());
+    rejection.inspect(|cause| assert_eq!(*cause, "revoked")).is_some()
 }
 
 #[test]
@@ -92,8 +93,9 @@ fn changes_end_only_the_earlier_sessions_that_they_affect() {
         change(&mut cluster);
         assert_eq!(sessions.map(|session| is_revoked(&cluster, &session)), expected);
         let later = session(&cluster, ALICE, "b");
-        assert_eq!(cluster.state.aws_session_rejection(&later, at(HOUR - 1)), None);
-        assert_eq!(cluster.state.aws_session_rejection(&later, at(HOUR)), Some("expired"));
+        let after = |seconds| cluster.state.now().after(Millis::from_secs(seconds));
+        assert_eq!(cluster.state.aws_session_rejection(&later, after(HOUR - 1)), None);
+        assert_eq!(cluster.state.aws_session_rejection(&later, after(HOUR)), Some("expired"));
         assert_eq!(cluster.state.check(), Ok(()));
     }
     check([false, false], |cluster| revoke_all(cluster, "users/corp/carol"));
@@ -102,11 +104,6 @@ fn changes_end_only_the_earlier_sessions_that_they_affect() {
         set_provider(cluster, ProviderConfig { mesh_audiences: vec!["shop".to_owned()], ..provider() });
     });
 
-    check([true, true], |cluster| {
-        cluster.advance_to(at(600));
-        cluster.report(NodeId(1), at(120));
-        cluster.execute(ClusterCommand::ResetTime).expect("resets");
-    });
     check([true, false], |cluster| revoke_all(cluster, ALICE));
     check([true, false], |cluster| discover(cluster, &[("b", 2)]));
     check([true, false], |cluster| discover(cluster, &[("a", 3), ("b", 2)]));
@@ -136,6 +133,18 @@ fn changes_end_only_the_earlier_sessions_that_they_affect() {
         discover(cluster, &[("b", 2)]);
         set_provider(cluster, ProviderConfig { uses_discovery: false, keys: jwks(&[("b", 2)]), ..provider() });
     });
+}
+
+#[test]
+fn session_from_clocks_that_were_ahead_ends_by_running_time() {
+    let mut cluster = cluster_with_provider();
+    cluster.set_clocks(at(9_000 * HOUR));
+    let session = session(&cluster, ALICE, "a");
+    cluster.set_clocks(at(0));
+    for (second, expected) in [(HOUR - 1, None), (HOUR, Some("expired"))] {
+        cluster.advance_to(at(second));
+        assert_eq!(cluster.state.aws_session_rejection(&session, cluster.state.now()), expected);
+    }
 }
 
 #[test]

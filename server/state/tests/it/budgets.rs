@@ -90,9 +90,24 @@ fn each_caller_leases_its_budget_once_in_a_period() {
 }
 
 #[test]
+fn steps_of_the_clocks_neither_renew_a_budget_nor_extend_its_period() {
+    let ahead = INIT_TIME.after(Millis::from_days(365));
+    for (first, second) in [(INIT_TIME, ahead), (ahead, INIT_TIME)] {
+        let mut cluster = cluster_with_key("100/1m");
+        cluster.set_clocks(first);
+        assert_eq!(drain(&mut cluster, API), 100);
+        cluster.set_clocks(second);
+        assert_eq!(as_node(&mut cluster, UsageCommand::PruneBudgets), Err(Reason::NotDue));
+        assert_eq!(drain(&mut cluster, API), 0);
+        cluster.run_for(Millis::from_secs(60));
+        assert_eq!(drain(&mut cluster, API), 100);
+    }
+}
+
+#[test]
 fn returned_items_count_only_in_their_period() {
     let mut cluster = cluster_with_key("100/1m");
-    let end = cluster.state.time().after(Millis::from_secs(60));
+    let end = cluster.state.now().running.after(Millis::from_secs(60));
     let account = BudgetAccount { source: BudgetSource::Key(ID), caller: principal(API) };
     let give_back = UsageCommand::ReturnBudget(account, end, 70);
     assert_eq!(lease(&mut cluster, API, 90), Ok(90));

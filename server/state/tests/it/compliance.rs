@@ -47,7 +47,7 @@ fn report(cluster: &mut Cluster) -> Result<Reply, Reason> {
 fn create(cluster: &mut Cluster, owner: &str, duration: Millis) -> Result<Reply, Reason> {
     let owner = owner.to_owned();
     let reason = "accepted".to_owned();
-    let expires = INIT_TIME.after(duration);
+    let expires = cluster.state.time().after(duration);
     let exception = ComplianceException { check: check(), resource: None, owner, reason, expires };
     let name = ExceptionName::parse("legacy").expect("valid name");
     cluster.execute(ComplianceCommand::CreateException { name, exception }).map_err(|refusal| refusal.reason)
@@ -105,9 +105,23 @@ fn exception_is_validated_and_removed_after_its_retention() {
     assert_eq!(create(&mut cluster, "pay", day), Ok(Reply::Done));
     assert_eq!(create(&mut cluster, "pay", day), Err(Reason::AlreadyExists));
     let end = INIT_TIME.after(day).after(EXCEPTION_RETENTION);
-    prune_at(&mut cluster, end);
+    prune_at(&mut cluster, end.before(Millis(1)));
     assert_eq!(as_leader(&mut cluster, ComplianceCommand::PruneExceptions), Err(Reason::NotDue));
-    prune_at(&mut cluster, end.after(Millis::from_secs(1)));
+    prune_at(&mut cluster, end);
     assert_eq!(as_leader(&mut cluster, ComplianceCommand::PruneExceptions), Ok(Reply::Done));
     assert_eq!(cluster.state.exceptions().count(), 0);
+}
+
+#[test]
+fn exception_that_was_created_while_the_clocks_were_ahead_ends_on_time() {
+    let mut cluster = Cluster::initialized();
+    let day = Millis::from_days(1);
+    cluster.set_clocks(INIT_TIME.after(Millis::from_days(100)));
+    assert_eq!(create(&mut cluster, "pay", day), Ok(Reply::Done));
+    cluster.set_clocks(INIT_TIME.after(Millis::from_days(300)));
+    assert!(!cluster.state.exceptions_prune_due());
+    cluster.set_clocks(INIT_TIME);
+    assert_eq!(create(&mut cluster, "pay", day), Err(Reason::AlreadyExists));
+    cluster.run_for(day);
+    assert_eq!(create(&mut cluster, "pay", day), Ok(Reply::Done));
 }

@@ -9,7 +9,9 @@ use state::{
     ApiTlsCommand, Command, CompromiseCommand, JoinKind, JoinTokenCommand, KeyCommand, KeyReplacement, NodeCommand,
     ReplacedKey, RootKeyCommand, SubjectCommand,
 };
-use types::{KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, RootId, SpkiHash, SubjectHash, TokenId};
+use types::{
+    KeyId, KeyName, Millis, Moment, NamespaceName, NodeId, Principal, Reason, RootId, SpkiHash, SubjectHash, TokenId,
+};
 
 use crate::common::{Cluster, INIT_TIME, proposal};
 use crate::membership::join;
@@ -212,9 +214,9 @@ fn keys_are_marked_in_batches_and_disabled_keys_rotate_later() {
     assert_eq!(create_key(&mut cluster, count, 1), Ok(()));
     let outcomes = [(); 3].map(|()| as_leader(&mut cluster, CompromiseCommand::MarkKeys));
     assert_eq!(outcomes, [Ok(()), Ok(()), Err(Reason::NotDue)]);
-    assert_eq!(cluster.state.rotations_due(INIT_TIME).count(), count - 1);
+    assert_eq!(cluster.state.rotations_due(Moment::start(INIT_TIME)).count(), count - 1);
     assert_eq!(as_admin(&mut cluster, set_enabled(true)), Ok(()));
-    assert_eq!(cluster.state.rotations_due(INIT_TIME).count(), count);
+    assert_eq!(cluster.state.rotations_due(Moment::start(INIT_TIME)).count(), count);
     assert_eq!(cluster.state.check(), Ok(()));
 }
 

@@ -12,7 +12,7 @@ use state::{
 };
 use types::{Authentication, NamespaceName, SpiffeId, SpkiHash, TokenId};
 
-use crate::common::{Cluster, INIT_TIME, agent};
+use crate::common::{Cluster, agent};
 use crate::mesh::{Feed, decode};
 use crate::responses::{
     API, HOUR, NODES, alert, alert_about, as_leader, enforcing, enroll_bob, principal, reconcile, report, undo,
@@ -173,12 +173,12 @@ fn revoked_tokens_stay_revoked_but_quarantined_ones_work_again() {
             principal: bob.clone(),
             authentication: Authentication::default(),
             origin: TokenOrigin::Key(SpkiHash([0x61; 32])),
-            expires: at(HOUR),
+            expires: cluster.state.now().until(at(HOUR)),
         });
         let create = Command::AccessToken(AccessTokenCommand::Create { id, token });
         cluster.execute_as(bob, create).reply.expect("created");
         let rejection = |cluster: &Cluster| {
-            cluster.state.access_token_rejection(cluster.state.access_token(&id).expect("exists"), INIT_TIME)
+            cluster.state.access_token_rejection(cluster.state.access_token(&id).expect("exists"), cluster.state.now())
         };
         let revision = cluster.state.global_revision();
         let response = alert_about(&mut cluster, "operators/bob", &format!("token:{id}"), step);
@@ -200,7 +200,7 @@ fn second_credential_from_a_token_revokes_that_token_and_not_the_identity() {
         principal: bob.clone(),
         authentication: Authentication::default(),
         origin: TokenOrigin::Key(SpkiHash([0x61; 32])),
-        expires: at(HOUR),
+        expires: cluster.state.now().until(at(HOUR)),
     });
     cluster.execute_as(bob, Command::AccessToken(AccessTokenCommand::Create { id, token })).reply.expect("created");
     let is_revoked = ["A", "B", "C"].map(|session| {

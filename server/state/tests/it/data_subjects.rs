@@ -10,7 +10,7 @@ use state::{
     Command, DestructionDue, HoldCommand, NamespaceCommand, NamespaceSettings, NodeCommand, Reply, State,
     SubjectCommand,
 };
-use types::{HoldName, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Revision, SubjectHash};
+use types::{HoldName, KeyId, Millis, Moment, NamespaceName, NodeId, Principal, Reason, Revision, SubjectHash};
 
 use crate::common::{Cluster, INIT_TIME, proposal, request_id, snapshot_bytes};
 use crate::restore::restore;
@@ -184,9 +184,9 @@ fn erasure_is_atomic_and_idempotent() {
     assert_eq!(key_of(&cluster.state, ALICE), Ok(Some(1)));
     assert_eq!(run(&mut cluster, erase(&[ALICE, ALICE], false)), Ok(Reply::Count(1)));
     let revision = Revision(cluster.index);
-    assert_eq!(cluster.state.erasure_due(NODE, cluster.state.time()), None);
+    assert_eq!(cluster.state.erasure_due(NODE, cluster.state.now()), None);
     assert_eq!(run(&mut cluster, erase(&[ALICE], true)), Ok(Reply::Count(0)));
-    assert_eq!(cluster.state.erasure_due(NODE, cluster.state.time()), Some(revision), "the repeat made it urgent");
+    assert_eq!(cluster.state.erasure_due(NODE, cluster.state.now()), Some(revision), "the repeat made it urgent");
     assert_eq!(cluster.state.subject(&ns(), ALICE).and_then(|row| row.erased_by()), Some(revision));
     assert!(!cluster.state.receipt(revision).expect("has a receipt").is_complete());
     report_erasure(&mut cluster);
@@ -240,11 +240,11 @@ fn hold_stops_scheduled_namespace_destruction() {
     run(&mut cluster, hold(Some(ALICE))).expect("placed");
     let now = INIT_TIME.after(Millis::from_days(31));
     cluster.advance_to(now);
-    assert_eq!(cluster.state.destructions_due(now).next(), None);
+    assert_eq!(cluster.state.destructions_due(Moment::start(now)).next(), None);
     assert_eq!(as_node(&mut cluster, NamespaceCommand::ExecuteDestruction { name: ns() }), Err(Reason::LegalHold));
     assert_eq!(run(&mut cluster, destroy_namespace(Millis::ZERO, true)), Err(Reason::LegalHold));
     run(&mut cluster, release()).expect("released");
-    assert_eq!(cluster.state.destructions_due(now).next(), Some(DestructionDue::Namespace(&ns())));
+    assert_eq!(cluster.state.destructions_due(Moment::start(now)).next(), Some(DestructionDue::Namespace(&ns())));
 }
 
 #[test]

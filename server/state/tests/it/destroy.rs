@@ -12,7 +12,9 @@ use state::{
     AliasCommand, Command, ErasureStatus, KeyCommand, NamespaceCommand, NodeCommand, NodeReport, Outcome, Reply,
     RootKeyCommand, read_snapshot,
 };
-use types::{AliasName, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, RootId, Time};
+use types::{
+    AliasName, KeyId, Millis, Moment, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, RootId, Time,
+};
 
 /// Fill bytes of the wrapped key material of versions 1 and 2.
 const WRAPPED: [u8; 2] = [0x91, 0x92];
@@ -132,7 +134,7 @@ fn key_must_be_disabled_before_destruction() {
     assert_eq!(cluster.execute(destroy(None, false)), Ok(Reply::Done));
     let snapshot = snapshot_bytes(&cluster.state);
     assert!(!contains_material(&snapshot, WRAPPED[0]) && !contains_material(&snapshot, WRAPPED[1]));
-    assert_eq!(cluster.state.rotations_due(types::Time::NEVER).count(), 0);
+    assert_eq!(cluster.state.rotations_due(Moment::start(Time::NEVER)).count(), 0);
     let update = Command::Key(KeyCommand::Update {
         namespace: ns(),
         name: orders(),
@@ -171,7 +173,7 @@ fn versions_destroyed_per_entry_are_limited() {
     assert_eq!(cluster.state.all_versions(&id()).map(|(number, _)| number).collect::<Vec<_>>(), [max + 1]);
     cluster.state.check().expect("consistent");
     assert_eq!(
-        cluster.state.tombstones_due(cluster.state.time()).count(),
+        cluster.state.tombstones_due(cluster.state.now()).count(),
         1,
         "remaining versions should be due immediately"
     );
@@ -194,7 +196,7 @@ fn tombstone_is_removed_after_erasure_and_retention() {
     let destroy_index = cluster.index;
     let retention_end = INIT_TIME.after(DESTROYED_KEY_RETENTION);
     let try_remove = |cluster: &mut Cluster| {
-        let due = cluster.state.tombstones_due(cluster.state.time()).count();
+        let due = cluster.state.tombstones_due(cluster.state.now()).count();
         (due, execute_destruction(cluster).reply.map_err(|refusal| refusal.reason))
     };
     let mut early = Cluster { state: cluster.state.clone(), index: cluster.index };
@@ -255,9 +257,12 @@ fn keys_of_destroyed_namespace_are_removed() {
     cluster.advance_to(INIT_TIME.after(DESTROYED_KEY_RETENTION));
     let namespace = ns();
     let name = orders();
-    assert_eq!(cluster.state.tombstones_due(cluster.state.time()).collect::<Vec<_>>(), [(&namespace, &name)]);
+    assert_eq!(cluster.state.tombstones_due(cluster.state.now()).collect::<Vec<_>>(), [(&namespace, &name)]);
     assert_eq!(execute_destruction(&mut cluster).reply, Ok(Reply::Done));
-    assert!(cluster.state.key_by_id(&id()).is_none() && cluster.state.tombstones_due(Time::NEVER).next().is_none());
+    assert!(
+        cluster.state.key_by_id(&id()).is_none()
+            && cluster.state.tombstones_due(Moment::start(Time::NEVER)).next().is_none()
+    );
     assert!(cluster.state.alias(&ns(), &alias).is_none());
     assert!(cluster.state.receipt_of_namespace(&ns()).is_some(), "namespace receipt should be kept permanently");
     cluster.state.check().expect("consistent");
@@ -336,17 +341,21 @@ fn receipt_tracks_erasure_on_every_node() {
 fn only_urgent_erasure_is_due_immediately() {
     let mut cluster = cluster_with_key();
     let one = NodeId(1);
-    assert_eq!(cluster.state.erasure_due(one, types::Time::NEVER), None);
+    assert_eq!(cluster.state.erasure_due(one, Moment::start(Time::NEVER)), None);
     cluster.execute(disable(None)).expect("disabled");
     cluster.execute(destroy(Some(1), false)).expect("destroyed");
     let first = Revision(cluster.index);
-    assert_eq!(cluster.state.erasure_due(one, INIT_TIME), None);
-    assert_eq!(cluster.state.erasure_due(one, INIT_TIME.after(ERASURE_DELAY)), Some(first));
+    assert_eq!(cluster.state.erasure_due(one, Moment::start(INIT_TIME)), None);
+    assert_eq!(cluster.state.erasure_due(one, Moment::start(INIT_TIME.after(ERASURE_DELAY))), Some(first));
     cluster.execute(destroy(Some(2), true)).expect("destroyed");
     let second = Revision(cluster.index);
-    assert_eq!(cluster.state.erasure_due(one, INIT_TIME), Some(second), "both destructions should be erased together");
+    assert_eq!(
+        cluster.state.erasure_due(one, Moment::start(INIT_TIME)),
+        Some(second),
+        "both destructions should be erased together"
+    );
     report_erasure(&mut cluster, one, second.0).expect("report_erasure should succeed");
-    assert_eq!(cluster.state.erasure_due(one, types::Time::NEVER), None);
+    assert_eq!(cluster.state.erasure_due(one, Moment::start(Time::NEVER)), None);
     assert!(cluster.state.receipt(first).is_some_and(|receipt| receipt.is_complete()));
 }
 

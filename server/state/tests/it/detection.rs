@@ -34,11 +34,16 @@ pub(crate) fn window(name: &str, kind: WindowKind, start: Time, duration: Millis
     DetectionCommand::CreateWindow { name: WindowName::parse(name).expect("valid name"), window }
 }
 
-/// Advances cluster time, and prunes if that is due. Returns whether it was.
-pub(crate) fn prune_at(cluster: &mut Cluster, time: Time) -> bool {
-    while cluster.state.time() < time {
-        cluster.advance_to(cluster.state.time().after(Millis::from_hours(1)).min(time));
+/// Lets the cluster run until `time`, unless that has passed.
+pub(crate) fn run_until(cluster: &mut Cluster, time: Time) {
+    if cluster.state.time() < time {
+        cluster.advance_to(time);
     }
+}
+
+/// Lets the cluster run until `time`, and prunes if that is due. Returns whether it was.
+pub(crate) fn prune_at(cluster: &mut Cluster, time: Time) -> bool {
+    run_until(cluster, time);
     let is_due = cluster.state.findings_prune_due();
     let reply = cluster.propose(proposal(Principal::Node(NodeId(1)), FindingCommand::Prune.into())).reply;
     assert_eq!(reply.is_ok(), is_due);
@@ -184,6 +189,23 @@ fn windows_are_bounded_in_time_and_pruned() {
     assert_eq!(cluster.state.windows().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["drill"]);
     assert!(prune_at(&mut cluster, days(31)));
     assert_eq!(cluster.state.windows().count(), 0);
+}
+
+#[test]
+fn window_ends_by_running_time_and_outlasts_a_jump() {
+    let hour = Millis::from_hours(1);
+    let ahead = INIT_TIME.after(Millis::from_days(300));
+    for (created, observed) in [(INIT_TIME, ahead), (ahead, INIT_TIME)] {
+        let mut cluster = Cluster::initialized();
+        cluster.set_clocks(created);
+        audited(&mut cluster, window("deploy", WindowKind::Maintenance, created, hour));
+        cluster.set_clocks(observed);
+        assert!(!cluster.state.findings_prune_due());
+        cluster.set_clocks(INIT_TIME);
+        let shown = cluster.state.windows().map(|(_, row)| row.at(cluster.state.now())).next().expect("exists");
+        assert_eq!((shown.start, shown.end), (INIT_TIME, INIT_TIME.after(hour)));
+        assert!(prune_at(&mut cluster, INIT_TIME.after(Millis::from_days(2))));
+    }
 }
 
 #[test]

@@ -232,16 +232,13 @@ fn expired_entry_is_pruned_after_one_day() {
     cluster.execute(write_expiring(Some(120), true)).expect("should succeed");
     assert_eq!(cluster.state.entries_delivered_by(&agent("edge")).count(), 1);
 
-    // Advance in small steps, because a whole day at once would be a clock jump.
-    for step in 1..=100 {
-        cluster.advance_to(expiry.after(Millis(day.0 / 100 * step)));
-    }
+    cluster.advance_to(expiry.after(day));
     assert_eq!(
-        (refusal_reason(prune_as_node(&mut cluster)), cluster.state.entries_due(cluster.state.time()).count()),
+        (refusal_reason(prune_as_node(&mut cluster)), cluster.state.entries_due(cluster.state.now()).count()),
         (Some(Reason::NotDue), 0)
     );
     cluster.advance_to(expiry.after(Millis(day.0 + 60_000)));
-    assert_eq!(cluster.state.entries_due(cluster.state.time()).count(), 1);
+    assert_eq!(cluster.state.entries_due(cluster.state.now()).count(), 1);
     assert_eq!(
         refusal_reason(cluster.execute(prune())),
         Some(Reason::PermissionDenied),
@@ -347,12 +344,7 @@ fn inactive_agent_is_pruned_after_months() {
     }
     cluster.execute(AgentCommand::Revoke { name: agent("banned"), ban: true }).expect("banned");
     let prune = |name| proposal(Principal::Node(NodeId(1)), Command::Agent(AgentCommand::Prune { name: agent(name) }));
-    let day = |cluster: &mut Cluster, day| {
-        // Advance hourly, because a whole day at once would be a clock jump.
-        while cluster.state.time() < INIT_TIME.after(Millis::from_days(day)) {
-            cluster.advance_to(cluster.state.time().after(Millis::from_hours(1)));
-        }
-    };
+    let day = |cluster: &mut Cluster, day| cluster.advance_to(INIT_TIME.after(Millis::from_days(day)));
     day(&mut cluster, 60);
     let ack = Command::Agent(AgentCommand::AckBundle {
         agent: agent("here"),
@@ -363,7 +355,7 @@ fn inactive_agent_is_pruned_after_months() {
     let expiry = cluster.state.agent(&agent("here")).expect("row exists").expires;
     assert_eq!(
         expiry,
-        cluster.state.time().after(limits::ENROLLMENT_TTL_MAX),
+        cluster.state.now().at_most(limits::ENROLLMENT_TTL_MAX),
         "an acknowledgment should renew the enrollment"
     );
     assert_eq!(refusal_reason(cluster.propose(prune("gone")).reply), Some(Reason::NotDue));
@@ -372,7 +364,7 @@ fn inactive_agent_is_pruned_after_months() {
     crate::time::publish_authority(&mut cluster, 1, Time(now.as_unix_seconds() * 1_000))
         .expect("publish an authority for agents to acknowledge");
     day(&mut cluster, 91);
-    let due: Vec<_> = cluster.state.agents_due(cluster.state.time()).map(|(name, _)| name.clone()).collect();
+    let due: Vec<_> = cluster.state.agents_due(cluster.state.now()).map(|(name, _)| name.clone()).collect();
     assert_eq!(due, [agent("gone")]);
     assert_eq!(cluster.propose(prune("gone")).reply, Ok(Reply::Done));
     assert_eq!(
@@ -382,7 +374,7 @@ fn inactive_agent_is_pruned_after_months() {
     );
     assert!(cluster.state.agent(&agent("gone")).is_none() && cluster.state.agent(&agent("here")).is_some());
     assert_eq!(allowed_namespaces(&cluster, "gone"), [""; 0]);
-    let now = cluster.state.time();
+    let now = cluster.state.now();
     let spki = SpkiHash([1; 32]);
     assert!(
         cluster.state.principal_by_spki(&spki, now).is_err(),
@@ -431,9 +423,8 @@ fn attested_agent_renews_its_enrollment_with_each_bundle() {
     let sequence = cluster.state.bundle_sequence();
     let ack = Command::Agent(AgentCommand::AckBundle { agent: agent("host-a"), sequence, tainted_replaced: true });
     cluster.propose(proposal(Principal::Agent(agent("host-a")), ack)).reply.expect("acknowledges");
-    assert!(
-        cluster.state.agent(&agent("host-a")).expect("row exists").expires >= now.after(limits::ENROLLMENT_TTL_MAX)
-    );
+    let expires = cluster.state.agent(&agent("host-a")).expect("row exists").expires;
+    assert!(expires.wall() >= now.after(limits::ENROLLMENT_TTL_MAX));
 }
 
 #[test]
@@ -442,7 +433,8 @@ fn agent_with_a_join_token_is_not_pruned() {
     create_fleet_attestor(&mut cluster);
     admit_agent(&mut cluster, 1).expect("admit agent");
     cluster.execute(AgentCommand::Revoke { name: agent("host-a"), ban: false }).expect("evicted");
-    let due = |cluster: &Cluster| cluster.state.agents_due(INIT_TIME.after(Millis::from_days(30))).count();
+    let later = cluster.state.now().after(Millis::from_days(30));
+    let due = |cluster: &Cluster| cluster.state.agents_due(later).count();
     assert_eq!(due(&cluster), 1);
     cluster.execute(token(9, JoinKind::Agent(agent("host-a")), &["pay"])).expect("created");
     assert_eq!(due(&cluster), 0, "pruning would remove the role that the token granted");
@@ -493,9 +485,8 @@ fn reattestation_does_not_restore_revoked_roles() {
     );
     cluster.advance_to(cluster.state.time().after(limits::REATTESTATION_INTERVAL_MIN));
     admit_agent(&mut cluster, 2).expect("admit with a new key");
-    let now = cluster.state.time();
-    assert!(cluster.state.principal_by_spki(&SpkiHash([1; 32]), now).is_err());
-    cluster.advance_to(now.after(limits::REATTESTATION_INTERVAL_MIN));
+    assert!(cluster.state.principal_by_spki(&SpkiHash([1; 32]), cluster.state.now()).is_err());
+    cluster.run_for(limits::REATTESTATION_INTERVAL_MIN);
     assert_eq!(refusal_reason(admit_agent(&mut cluster, 1)), Some(Reason::PreconditionFailed), "old key is revoked");
 }
 
@@ -522,10 +513,50 @@ fn aws_instance_enrolls_only_once() {
     for key in [1, 2] {
         assert_eq!(refusal_reason(admit_with_evidence(&mut cluster, key, started)), Some(Reason::PermissionDenied));
     }
-    let now = cluster.state.time();
+    let now = cluster.state.now();
     let due = |days| cluster.state.agents_due(now.after(Millis::from_days(days))).count();
     assert_eq!([due(6), due(8)], [0, 1], "the agent must be remembered for as long as its document is accepted");
-    admit_with_evidence(&mut cluster, 2, Some(now.after(Millis(1)))).expect("enrolls after a new start");
+    admit_with_evidence(&mut cluster, 2, Some(now.wall.after(Millis(1)))).expect("enrolls after a new start");
+}
+
+#[test]
+fn entry_returns_with_the_clocks_and_ends_by_running_time() {
+    let hour = Millis::from_hours(1);
+    let ahead = INIT_TIME.after(Millis::from_days(365));
+    for (created, other) in [(INIT_TIME, ahead), (ahead, INIT_TIME)] {
+        let mut cluster = cluster_with_two_namespaces();
+        cluster.grant_deliverer("edge", &ns("pay"));
+        cluster.set_clocks(created);
+        let name = EntryName::parse("api").expect("valid name");
+        let body = EntryBody { expires: Some(created.after(hour)), ..body("/ns/pay/api", &[]) };
+        cluster.execute(EntryCommand::Create { namespace: ns("pay"), name, body }).expect("registered");
+        cluster.set_clocks(other);
+        assert_eq!(cluster.state.entries_due(cluster.state.now()).count(), 0);
+        cluster.set_clocks(INIT_TIME);
+        assert_eq!(cluster.state.entries_delivered_by(&agent("edge")).count(), 1);
+        cluster.run_for(hour);
+        assert_eq!(cluster.state.entries_delivered_by(&agent("edge")).count(), 0);
+        cluster.run_for(limits::EXPIRED_ENTRY_RETENTION);
+        assert_eq!(cluster.state.entries_due(cluster.state.now()).count(), 1);
+    }
+}
+
+#[test]
+fn agent_from_wrong_clocks_can_attest_again() {
+    for is_evicted in [false, true] {
+        let mut cluster = cluster_with_two_namespaces();
+        create_fleet_attestor(&mut cluster);
+        let ahead = INIT_TIME.after(Millis::from_days(365));
+        cluster.set_clocks(ahead);
+        admit_with_evidence(&mut cluster, 1, Some(ahead)).expect("enrolls");
+        if is_evicted {
+            cluster.execute(AgentCommand::Revoke { name: agent("host-a"), ban: false }).expect("evicted");
+        }
+        cluster.set_clocks(INIT_TIME);
+        cluster.run_for(Millis::from_secs(61));
+        let issued = Some(cluster.state.time());
+        admit_with_evidence(&mut cluster, 2, issued).expect("enrolls with another key");
+    }
 }
 
 #[test]
@@ -539,6 +570,17 @@ fn token_enrolls_only_one_key() {
     cluster.advance_to(issued.after(limits::REATTESTATION_INTERVAL_MIN));
     assert_eq!(refusal_reason(admit_with_evidence(&mut cluster, 2, Some(issued))), Some(Reason::PermissionDenied));
     admit_with_evidence(&mut cluster, 2, Some(issued.after(Millis(1)))).expect("a newer token replaces the key");
+}
+
+#[test]
+fn token_stays_used_when_clocks_are_set_back() {
+    let mut cluster = cluster_with_two_namespaces();
+    create_fleet_attestor(&mut cluster);
+    let issued = cluster.state.time();
+    admit_with_evidence(&mut cluster, 1, Some(issued)).expect("enrolls");
+    cluster.run_for(Millis::from_hours(2));
+    cluster.set_clocks(issued.after(Millis::from_hours(1)));
+    assert_eq!(refusal_reason(admit_with_evidence(&mut cluster, 2, Some(issued))), Some(Reason::PermissionDenied));
 }
 
 #[test]
@@ -609,7 +651,7 @@ fn evicted_agent_has_no_access_until_rejoin() {
     cluster.execute(evict()).expect("evicted");
     assert_eq!(refusal_reason(cluster.execute(evict())), Some(Reason::PreconditionFailed), "already evicted");
     let is_authenticated =
-        |cluster: &Cluster| cluster.state.principal_by_spki(&SpkiHash([1; 32]), cluster.state.time()).is_ok();
+        |cluster: &Cluster| cluster.state.principal_by_spki(&SpkiHash([1; 32]), cluster.state.now()).is_ok();
     assert!(!is_authenticated(&cluster) && cluster.state.entries_delivered_by(&agent("host-a")).next().is_none());
     assert_eq!(allowed_namespaces(&cluster, "host-a"), [""; 0]);
     admit_agent(&mut cluster, 1).expect("rejoin with the same key");
@@ -641,7 +683,7 @@ fn authority_rotation_ignores_banned_agents() {
     crate::time::publish_authority(&mut cluster, 1, INIT_TIME).expect("published");
     let awaited_count = |cluster: &Cluster| {
         let authority = cluster.state.authorities().next().expect("row exists");
-        cluster.state.awaited_agents(authority, cluster.state.time()).len()
+        cluster.state.awaited_agents(authority, cluster.state.now()).len()
     };
     assert_eq!(awaited_count(&cluster), 1);
     cluster.execute(AgentCommand::Revoke { name: agent("host-a"), ban: true }).expect("banned");
@@ -738,7 +780,8 @@ fn apply_change(cluster: &mut Cluster, (kind, first, second): (u8, u8, u8)) {
                 settings: NamespaceSettings { selectors, trusted_on_shared_agents: true, ..Default::default() },
             })
         }
-        _ => return cluster.advance_to(cluster.state.time().after(Millis::from_secs(u64::from(second)))),
+        9 => return cluster.run_for(Millis::from_secs(u64::from(second))),
+        _ => return cluster.set_clocks(INIT_TIME.after(Millis::from_secs(10 * u64::from(second)))),
     };
     let _ = cluster.execute(command);
 }
@@ -749,7 +792,7 @@ proptest! {
     /// Incremental updates must match the full list after any number of changes between two polls.
     #[test]
     fn incremental_deliveries_match_full_list(
-        rounds in proptest::collection::vec(proptest::collection::vec((0u8..10, any::<u8>(), 0u8..40), 0..4), 1..24),
+        rounds in proptest::collection::vec(proptest::collection::vec((0u8..11, any::<u8>(), 0u8..40), 0..4), 1..24),
     ) {
         let mut cluster = cluster_with_two_namespaces();
         cluster.grant_deliverer("edge", &ns("default"));

@@ -15,7 +15,7 @@ use types::detection::{
 use types::{AgentName, Millis, NodeId, Principal, RuleName, Time, WindowName};
 
 use crate::common::{Cluster, INIT_TIME, proposal, root};
-use crate::detection::{detail, prune_at, record, window};
+use crate::detection::{detail, prune_at, record, run_until, window};
 
 const HOUR: u64 = 3_600;
 const SUBJECT: &str = "spiffe://example.org/ns/default/web";
@@ -60,19 +60,22 @@ fn with_steps(alert: Alert) -> Alert {
 }
 
 fn as_leader(cluster: &mut Cluster, time: Time, command: impl Into<Command>) -> Outcome {
-    cluster.propose(Proposal { at: time, ..proposal(Principal::Node(NodeId(1)), command.into()) })
+    run_until(cluster, time);
+    cluster.propose(proposal(Principal::Node(NodeId(1)), command.into()))
 }
 
 fn as_admin(cluster: &mut Cluster, seconds: u64, command: impl Into<Command>) -> Outcome {
+    run_until(cluster, at(seconds));
     let command = command.into();
     let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-    let outcome = cluster.propose(Proposal { at: at(seconds), preconditions, ..proposal(root(), command) });
+    let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
     assert!(outcome.reply.is_ok(), "{:?}", outcome.reply);
     outcome
 }
 
 /// Reports an alert, and returns the finding that it changed. Checks that `is_new_alert` predicts the result.
 fn report(cluster: &mut Cluster, alert: Alert) -> Option<FindingId> {
+    run_until(cluster, alert.last_event);
     let is_new = cluster.state.is_new_alert(&alert);
     let outcome = as_leader(cluster, alert.last_event, FindingCommand::Report(Box::new(alert)));
     assert_eq!(outcome.reply.is_ok(), is_new, "{:?}", outcome.reply);
@@ -375,7 +378,7 @@ fn many_credentials_of_one_subject_share_a_finding_unless_they_need_a_response()
     assert_eq!(cluster.state.findings().count(), FINDINGS_PER_SUBJECT_MAX + 1);
     let id = report(&mut cluster, revoking(canary("aws:599", 1))).expect("creates a finding");
     assert_eq!(finding(&cluster, id).credential, "aws:599");
-    assert!(cluster.state.needs_response(id, at(1)));
+    assert!(cluster.state.needs_response(id, cluster.state.now()));
 }
 
 #[test]
@@ -410,4 +413,31 @@ fn old_finding_is_pruned_with_its_response_once_that_has_ended() {
     assert!(prune_at(&mut cluster, later));
     assert!(cluster.state.finding(id).is_none() && cluster.state.response(id).is_none());
     assert_eq!(cluster.state.check(), Ok(()));
+}
+
+#[test]
+fn clocks_that_jump_ahead_end_no_response_and_prune_no_finding() {
+    let (mut cluster, id) = contained();
+    cluster.set_clocks(at(300 * 24 * HOUR));
+    assert_eq!(cluster.state.responses_due(cluster.state.now()), []);
+    cluster.run_for(Millis::from_hours(1));
+    as_leader(&mut cluster, at(0), ResponseCommand::Expire(id)).reply.expect("expires");
+    assert!(!cluster.state.findings_prune_due());
+}
+
+#[test]
+fn what_was_written_while_the_clocks_were_ahead_hides_no_alert() {
+    for ahead in [HOUR / 2, 300 * 24 * HOUR] {
+        let (mut cluster, old) = started(alert(0));
+        cluster.set_clocks(at(ahead));
+        resolve(&mut cluster, old, ahead, Verdict::Benign);
+        let future = report(&mut cluster, with_steps(canary("", ahead)));
+        let start = ResponseCommand::Start(future.expect("creates a finding"));
+        as_leader(&mut cluster, at(0), start).reply.expect("starts");
+        cluster.set_clocks(at(0));
+        assert!(report(&mut cluster, canary("", 1)) > future, "{ahead}");
+        assert!(report(&mut cluster, alert(HOUR + 1)) > future, "{ahead}");
+        cluster.run_for(Millis::from_hours(1));
+        assert_eq!(cluster.state.responses_due(cluster.state.now()).len(), 1, "the response should expire");
+    }
 }

@@ -9,7 +9,7 @@ use state::{
 };
 use types::{AgentName, Binding, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash, TokenId};
 
-use crate::common::{Cluster, INIT_TIME, proposal, root};
+use crate::common::{Cluster, INIT_TIME, join_token, proposal, root};
 use crate::detection::record;
 
 const NODE_TOKEN: TokenId = TokenId([1; 16]);
@@ -119,6 +119,19 @@ fn tokens_expire_with_their_creator() {
     assert_eq!(redeem_tokens(&mut cluster), [false, false]);
     cluster.execute(enroll_eve(60)).expect("enrolled again");
     assert_eq!(redeem_tokens(&mut cluster), [false, false]);
+}
+
+#[test]
+fn tokens_work_again_when_clocks_return() {
+    let mut cluster = cluster_with_tokens();
+    let ahead = INIT_TIME.after(Millis::from_days(300));
+    cluster.set_clocks(ahead);
+    assert_eq!(redeem_tokens(&mut cluster), [false, false]);
+    cluster.execute(join_token(9, JoinKind::Node, ahead.after(Millis::from_hours(1)))).expect("created");
+    cluster.set_clocks(INIT_TIME);
+    assert_eq!(cluster.state.usable_tokens(None, 10).items.len(), 3, "none was deleted");
+    cluster.run_for(Millis::from_hours(1));
+    assert!(cluster.state.usable_tokens(None, 10).items.is_empty(), "the last one ends by running time");
 }
 
 #[test]

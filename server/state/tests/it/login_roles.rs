@@ -9,12 +9,13 @@ use state::{
     OperatorCommand, RevocationAction, State, TokenGrant, TokenOrigin,
 };
 use types::{
-    Authentication, EntryName, LoginRoleName, Millis, OperatorName, Principal, Reason, SpkiHash, Time, TokenId, UserId,
+    Authentication, EntryName, LoginRoleName, Millis, Moment, OperatorName, Principal, Reason, SpkiHash, Time, TokenId,
+    UserId,
 };
 
 use crate::common::{Cluster, default_ns, entry_body, proposal, refusal_reason, root};
 use crate::restore::restore;
-use crate::signals::{at, cluster_with_provider, corp, jump_to};
+use crate::signals::{at, cluster_with_provider, corp};
 use crate::trust::revocation_command;
 
 const SECRET_ID: u16 = 1;
@@ -50,7 +51,13 @@ fn workload(cluster: &Cluster) -> Principal {
 
 fn grant(principal: Principal, origin: TokenOrigin, seconds: u64) -> Box<TokenGrant> {
     let authentication = Authentication::login_role();
-    Box::new(TokenGrant { secret_hash: [1; 32], principal, authentication, origin, expires: at(seconds) })
+    Box::new(TokenGrant {
+        secret_hash: [1; 32],
+        principal,
+        authentication,
+        origin,
+        expires: Moment::start(at(0)).until(at(seconds)),
+    })
 }
 
 fn secret(cluster: &Cluster, number: u16, origin: TokenOrigin) -> AccessTokenCommand {
@@ -80,7 +87,7 @@ fn populated() -> Cluster {
 }
 
 fn works(state: &State, number: u16) -> bool {
-    state.access_token(&id(number)).is_some_and(|row| state.access_token_rejection(row, state.time()).is_none())
+    state.access_token(&id(number)).is_some_and(|row| state.access_token_rejection(row, state.now()).is_none())
 }
 
 fn working(cluster: &Cluster) -> Vec<u16> {
@@ -98,7 +105,7 @@ fn renewal_stops_at_the_maximum_and_a_child_ends_with_its_parent() {
     let renew = |cluster: &mut Cluster, number, seconds| {
         let command = AccessTokenCommand::Renew { id: id(number), ttl: Some(Millis::from_secs(seconds)) };
         cluster.execute_as(holder.clone(), command).reply.ok()?;
-        cluster.state.access_token(&id(number)).map(|row| row.grant.expires)
+        cluster.state.access_token(&id(number)).map(|row| row.grant.expires.wall())
     };
     assert_eq!(renew(&mut cluster, LOGIN, 1), Some(at(60)), "shortening would need a fence");
     assert_eq!(renew(&mut cluster, LOGIN, 70), Some(at(70)));
@@ -108,7 +115,7 @@ fn renewal_stops_at_the_maximum_and_a_child_ends_with_its_parent() {
     assert_eq!(grandchild, Some(Reason::TokenRejected));
     assert_eq!(renewable(&mut cluster, root(), 9, TokenOrigin::Parent(id(LOGIN))), Some(Reason::TokenRejected));
 
-    jump_to(&mut cluster, at(70));
+    cluster.advance_to(at(70));
     assert_eq!(working(&cluster), [SECRET_ID, FIXED_TOKEN]);
     assert_eq!(renew(&mut cluster, LOGIN, 10), None, "an expired token stays expired");
 }
@@ -168,20 +175,20 @@ fn login_outlasts_its_secret_id_until_that_is_revoked() {
 }
 
 fn due_tokens(cluster: &Cluster) -> Vec<ExpiryKind> {
-    let now = cluster.state.time();
+    let now = cluster.state.now();
     let holder = workload(cluster).to_string();
     let items = cluster.state.expiries(now).into_iter();
-    items.filter(|item| item.is_due(now) && item.name == holder).map(|item| item.kind).collect()
+    items.filter(|item| item.is_due(now.wall) && item.name == holder).map(|item| item.kind).collect()
 }
 
 #[test]
 fn expiry_warning_lasts_until_the_secret_is_replaced_or_revoked() {
     let mut cluster = populated();
-    jump_to(&mut cluster, at(2 * 86_400));
+    cluster.advance_to(at(2 * 86_400));
     assert_eq!(due_tokens(&cluster), [ExpiryKind::SecretId, ExpiryKind::FixedToken]);
-    let now = cluster.state.time();
+    let now = cluster.state.now();
     let names_the_role = |may: bool| {
-        let warnings = Expiry::warnings(cluster.state.expiries(now), now, |_| may).join("\n");
+        let warnings = Expiry::warnings(cluster.state.expiries(now), now.wall, |_| may).join("\n");
         let commands = format!("token app`, or if it is unused, `chancery auth token revoke {}`", id(FIXED_TOKEN));
         warnings.contains("/login/app` expired at") && warnings.contains(&commands)
     };
@@ -193,6 +200,30 @@ fn expiry_warning_lasts_until_the_secret_is_replaced_or_revoked() {
     assert_eq!(due_tokens(&cluster), [ExpiryKind::SecretId]);
     revoke(&mut cluster, SECRET_ID);
     assert!(due_tokens(&cluster).is_empty());
+}
+
+#[test]
+fn clocks_that_are_ahead_delete_no_credential() {
+    let mut cluster = populated();
+    cluster.set_clocks(at(365 * 86_400));
+    assert!(working(&cluster).is_empty());
+    let expires = cluster.state.now().at_most(Millis::from_secs(60));
+    let token = Box::new(TokenGrant { expires, ..*grant(workload(&cluster), TokenOrigin::FixedToken, 0) });
+    cluster.execute(AccessTokenCommand::Create { id: id(9), token }).expect("replaces the token, and prunes");
+    cluster.set_clocks(at(0));
+    assert_eq!(working(&cluster), [SECRET_ID, FIXED_TOKEN, LOGIN, CHILD]);
+}
+
+#[test]
+fn token_that_starts_with_its_maximum_is_not_renewable() {
+    let mut cluster = populated();
+    let holder = workload(&cluster);
+    // The leader's clock is one second ahead.
+    let token = grant(holder.clone(), TokenOrigin::Parent(id(LOGIN)), 31);
+    let ttl = Millis::from_secs(30);
+    let command = AccessTokenCommand::CreateRenewable { id: id(9), token, ttl, max_expires: at(31) };
+    cluster.execute_as(holder, command).reply.expect("creates");
+    assert!(!cluster.state.access_token(&id(9)).expect("exists").is_renewable());
 }
 
 #[test]
@@ -221,7 +252,7 @@ fn revoked_secret_id_ends_its_logins_and_cannot_be_imported_again() {
     assert_eq!(working(&cluster), [FIXED_TOKEN]);
     assert!(cluster.state.global_revision() > revision);
 
-    jump_to(&mut cluster, at(60).after(ACCESS_TOKEN_RETENTION));
+    cluster.advance_to(at(60).after(ACCESS_TOKEN_RETENTION));
     cluster.execute(secret(&cluster, 9, TokenOrigin::FixedToken)).expect("prunes the old rows");
     assert_eq!(cluster.state.access_token(&id(LOGIN)), None);
     let again = secret(&cluster, SECRET_ID, TokenOrigin::SecretId { is_imported: true });
@@ -244,12 +275,13 @@ fn certificate_lasts_for_years_until_it_is_revoked_and_cannot_be_enrolled_again(
         cluster.execute(revocation_command(&holder.to_string(), action)).expect("applies");
         assert_eq!(works(&cluster.state, 9), expected);
     }
-    let lapsed = cluster.state.expiries(at(years(10))).into_iter().filter(|item| item.is_due(at(years(10))));
+    let end = Moment::start(at(years(10)));
+    let lapsed = cluster.state.expiries(end).into_iter().filter(|item| item.is_due(end.wall));
     assert_eq!(lapsed.filter(|item| item.kind == ExpiryKind::KmipCertificate).count(), 1);
 
     revoke(&mut cluster, 9);
     assert!(!works(&cluster.state, 9));
-    jump_to(&mut cluster, at(60).after(ACCESS_TOKEN_RETENTION));
+    cluster.advance_to(at(60).after(ACCESS_TOKEN_RETENTION));
     cluster.execute(secret(&cluster, 10, TokenOrigin::FixedToken)).expect("prunes the old rows");
     assert_eq!(refusal_reason(cluster.execute(enroll(years(10)))), Some(Reason::AlreadyExists));
 }
@@ -387,7 +419,7 @@ fn limit_evicts_the_stalest_token_of_an_operator_but_not_of_a_fleet() {
     let count = ACCESS_TOKENS_PER_PRINCIPAL_MAX as u16;
     for number in 0..=count {
         if number == count {
-            jump_to(&mut cluster, at(1));
+            cluster.advance_to(at(1));
             cluster.execute(AccessTokenCommand::Renew { id: id(1_000), ttl: None }).expect("renews");
         }
         assert_eq!(renewable(&mut cluster, root(), 1_000 + number, TokenOrigin::Key(root_key)), None);

@@ -77,7 +77,7 @@ fn cluster_is_initialized_first_and_once() {
         refusal_reason(cluster.propose(proposal(Principal::LocalAdmin, init())).reply),
         Some(Reason::AlreadyInitialized)
     );
-    assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), INIT_TIME), Ok(root()));
+    assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), types::Moment::start(INIT_TIME)), Ok(root()));
 }
 
 #[test]
@@ -162,25 +162,6 @@ fn request_id_with_any_time_is_executed_once() {
 }
 
 #[test]
-fn cluster_time_is_monotonic_lower_median() {
-    let mut cluster = Cluster::initialized();
-    assert_eq!(join(&mut cluster, 2), Ok(Reply::Node(NodeId(2))));
-    assert_eq!(join(&mut cluster, 3), Ok(Reply::Node(NodeId(3))));
-    let at = |seconds| INIT_TIME.after(Millis::from_secs(seconds));
-    for (node, clock, time) in [
-        (1, at(10), at(10)),
-        (2, at(5_000), at(10)),
-        (3, at(20), at(20)),
-        (1, at(30), at(30)),
-        (1, at(1), at(30)),
-        (3, at(40), at(40)),
-    ] {
-        report(&mut cluster, node, clock, 0).expect("report is accepted");
-        assert_eq!(cluster.state.time(), time, "after node {node} reported {clock:?}");
-    }
-}
-
-#[test]
 fn truncated_or_forked_audit_log_is_refused() {
     let mut cluster = Cluster::initialized();
     report(&mut cluster, 1, INIT_TIME, 5).expect("report is accepted");
@@ -239,16 +220,22 @@ fn last_admin_cannot_be_removed() {
         .expect("enrolled");
     cluster.execute(RoleCommand::Grant(binding(Principal::Operator(second)))).expect("granted");
     cluster.execute(OperatorCommand::Revoke { name: name.clone() }).expect("another admin exists");
-    assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), INIT_TIME), Err(CredentialError::Revoked));
+    assert_eq!(
+        cluster.state.principal_by_spki(&SpkiHash([5; 32]), types::Moment::start(INIT_TIME)),
+        Err(CredentialError::Revoked)
+    );
     // The old key stays revoked when the name is enrolled with a new key, and the roles are not restored.
     let command = Command::Operator(OperatorCommand::Enroll { name: name.clone(), spki: SpkiHash([5; 32]), expires });
     assert_eq!(refusal_reason(cluster.execute(command)), Some(Reason::PreconditionFailed));
     cluster
         .execute(OperatorCommand::Enroll { name, spki: SpkiHash([10; 32]), expires })
         .expect("enroll with a new key");
-    assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), INIT_TIME), Err(CredentialError::Revoked));
+    assert_eq!(
+        cluster.state.principal_by_spki(&SpkiHash([5; 32]), types::Moment::start(INIT_TIME)),
+        Err(CredentialError::Revoked)
+    );
     assert_eq!(cluster.state.bindings_of(&root()).count(), 0);
-    let at_expiry = cluster.state.principal_by_spki(&SpkiHash([10; 32]), expires);
+    let at_expiry = cluster.state.principal_by_spki(&SpkiHash([10; 32]), types::Moment::start(expires));
     assert_eq!(at_expiry, Err(CredentialError::Expired));
 }
 
@@ -267,7 +254,7 @@ fn scheduled_rotation_runs_once_when_due() {
     };
     assert_eq!(refusal_reason(tick(&mut cluster, 1)), Some(Reason::NotDue));
     report(&mut cluster, 1, INIT_TIME.after(Millis::from_hours(5)), 0).expect("report is accepted");
-    assert_eq!(cluster.state.rotations_due(cluster.state.time()).count(), 1);
+    assert_eq!(cluster.state.rotations_due(cluster.state.now()).count(), 1);
     assert_eq!(tick(&mut cluster, 1), Ok(Reply::Version(2)));
     assert_eq!(refusal_reason(tick(&mut cluster, 1)), Some(Reason::NotDue), "repeated tick");
     assert_eq!(
@@ -275,7 +262,7 @@ fn scheduled_rotation_runs_once_when_due() {
         Some(Reason::NotDue),
         "missed ticks should cause only one rotation"
     );
-    assert_eq!(cluster.state.rotations_due(cluster.state.time()).count(), 0);
+    assert_eq!(cluster.state.rotations_due(cluster.state.now()).count(), 0);
 }
 
 #[test]

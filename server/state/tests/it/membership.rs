@@ -59,7 +59,10 @@ fn removed_node_key_and_id_are_never_reused() {
     assert_eq!(remove(&mut cluster, two, Some(7), false), Ok(Reply::Done));
     assert!(cluster.state.node(two).is_none() && cluster.state.report(two).is_none());
     assert!(cluster.state.global_revision() > before && cluster.state.trust_sequence() > trust);
-    assert_eq!(cluster.state.principal_by_spki(&node_spki(2), INIT_TIME), Err(CredentialError::Revoked));
+    assert_eq!(
+        cluster.state.principal_by_spki(&node_spki(2), types::Moment::start(INIT_TIME)),
+        Err(CredentialError::Revoked)
+    );
     assert!(cluster.state.is_spki_revoked(&node_spki(2)));
     cluster.state.check().expect("consistent");
 
@@ -107,9 +110,12 @@ fn learner_gets_authority_only_after_promotion() {
     let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2, true);
     assert_eq!(cluster.state.voters().into_iter().collect::<Vec<_>>(), [NodeId(1)]);
-    assert!(!cluster.state.nodes_needing_authority(INIT_TIME).contains(&two));
+    assert!(!cluster.state.nodes_needing_authority(cluster.state.now()).contains(&two));
     assert_eq!(cluster.execute(NodeCommand::Promote { node: two }), Ok(Reply::Done));
-    assert!(cluster.state.voters().contains(&two) && cluster.state.nodes_needing_authority(INIT_TIME).contains(&two));
+    assert!(
+        cluster.state.voters().contains(&two)
+            && cluster.state.nodes_needing_authority(cluster.state.now()).contains(&two)
+    );
     assert_eq!(refusal_reason(cluster.execute(NodeCommand::Promote { node: two })), Some(Reason::PreconditionFailed));
     assert_eq!(refusal_reason(cluster.execute(NodeCommand::Promote { node: NodeId(9) })), Some(Reason::NotFound));
 }

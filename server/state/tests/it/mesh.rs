@@ -80,7 +80,8 @@ fn only_a_changed_posture_is_audited() {
     let before = cluster.state.global_revision();
     let refresh = Command::Posture(PostureCommand::Refresh { agent: edge() });
     let later = Time(INIT_TIME.0 + 5_000);
-    let refreshed = cluster.propose(state::Proposal { at: later, ..proposal(Principal::Agent(edge()), refresh) });
+    cluster.advance_to(later);
+    let refreshed = cluster.propose(proposal(Principal::Agent(edge()), refresh));
     assert!(refreshed.reply.is_ok() && refreshed.record.is_none());
     assert_eq!(cluster.state.posture(&edge()).map(|report| report.reported_at), Some(later));
 
@@ -91,6 +92,17 @@ fn only_a_changed_posture_is_audited() {
         report(&mut cluster, &"x".repeat(65)).reply.map_err(|refusal| refusal.reason),
         Err(Reason::InvalidArgument)
     );
+}
+
+#[test]
+fn posture_from_clocks_that_were_ahead_has_its_real_age() {
+    let mut cluster = Cluster::initialized();
+    enroll(&mut cluster, 0x51);
+    cluster.set_clocks(Time(INIT_TIME.0 + 600_000));
+    report(&mut cluster, "debian").reply.expect("stored");
+    cluster.set_clocks(INIT_TIME);
+    cluster.advance_to(Time(INIT_TIME.0 + 60_000));
+    assert_eq!(cluster.state.posture(&edge()).map(|report| report.reported_at), Some(INIT_TIME));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use access::mesh::MeshChange;
-use state::limits::{AWS_CREDENTIALS_TTL, CLOCK_JUMP_MAX, SVID_TTL_MAX};
+use state::limits::{AWS_CREDENTIALS_TTL, SVID_TTL_MAX};
 use state::{
     EntryBody, EntryCommand, NamespaceCommand, NamespaceSettings, RevocationAction, RevocationCommand, RoleCommand,
 };
@@ -48,17 +48,15 @@ fn removed_prefix_is_released_only_when_nothing_is_inherited() {
     assert_eq!(create_entry(&mut cluster, "pay", "/billing/{x}"), Err(Reason::OutsideNamespace));
     assert_eq!(assign(&mut cluster, "default", &["/billing"]), Err(Reason::PreconditionFailed), "SVIDs are valid");
 
-    // Small steps are not clock jumps.
-    let step = CLOCK_JUMP_MAX.0 / 2;
-    for count in 1..=(SVID_TTL_MAX.0 + AWS_CREDENTIALS_TTL.0) / step + 1 {
-        if count == SVID_TTL_MAX.0 / step + 2 {
-            let assigned = assign(&mut cluster, "default", &["/billing"]);
-            assert_eq!(assigned, Err(Reason::PreconditionFailed), "AWS credentials are valid");
-            assert_eq!(revoke(&mut cluster, "default", RevocationAction::Quarantine), Err(Reason::OutsideNamespace));
-            revoke(&mut cluster, "pay", RevocationAction::Quarantine).expect("quarantined");
-        }
-        cluster.advance_to(INIT_TIME.after(Millis(count * step)));
-    }
+    cluster.set_clocks(INIT_TIME.after(Millis::from_days(365)));
+    assert_eq!(assign(&mut cluster, "default", &["/billing"]), Err(Reason::PreconditionFailed), "clocks are ahead");
+    cluster.set_clocks(INIT_TIME);
+    cluster.run_for(SVID_TTL_MAX);
+    let assigned = assign(&mut cluster, "default", &["/billing"]);
+    assert_eq!(assigned, Err(Reason::PreconditionFailed), "AWS credentials are valid");
+    assert_eq!(revoke(&mut cluster, "default", RevocationAction::Quarantine), Err(Reason::OutsideNamespace));
+    revoke(&mut cluster, "pay", RevocationAction::Quarantine).expect("quarantined");
+    cluster.run_for(AWS_CREDENTIALS_TTL);
     assert!(cluster.state.check_svid(&api(), None).is_err());
     assert_eq!(assign(&mut cluster, "default", &["/billing"]), Err(Reason::PreconditionFailed), "quarantined");
     revoke(&mut cluster, "pay", RevocationAction::ReleaseQuarantine).expect("released");

@@ -5,9 +5,9 @@
 use state::limits::{PEER_UNSEAL_COOLDOWN, PEER_UNSEAL_GRANT_TTL, PEER_UNSEAL_WINDOW};
 use state::{
     Command, JoinKind, KeyTransfer, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome, PeerUnsealCommand,
-    Proposal, Reply, RoleCommand,
+    Proposal, Reply, RoleCommand, Uptime,
 };
-use types::{Binding, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time, TokenId};
+use types::{Binding, Millis, Moment, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time, TokenId};
 
 use crate::common::{Cluster, INIT_TIME, join_token, node_report, proposal};
 
@@ -30,7 +30,7 @@ fn cluster() -> Cluster {
         let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash, info, learner: number == 4 });
         cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("admitted");
     }
-    report(&mut cluster, &[1, 2, 3, 4], INIT_TIME.after(Millis::from_secs(1)));
+    report(&mut cluster, &[1, 2, 3, 4], INIT_TIME);
     cluster
 }
 
@@ -44,35 +44,31 @@ fn clock_report(node: NodeId, clock: Time) -> NodeReport {
     NodeReport { audit_root: crypto::hash::sha256(b""), api_address: "a:1".to_owned(), ..node_report(node, clock) }
 }
 
-/// Advances cluster time with reports from all nodes except node 2, in steps small enough to avoid a clock jump.
+/// Lets the cluster run while node 2 does not report.
 fn advance_time(cluster: &mut Cluster, duration: Millis) {
-    let until = cluster.state.time().after(duration);
-    while cluster.state.time() < until {
-        let next = cluster.state.time().after(Millis::from_secs(600)).min(until);
-        report(cluster, &[1, 3, 4], next);
+    let start = cluster.state.time();
+    let process = cluster.index;
+    for elapsed in [Millis::ZERO, duration] {
+        let command = Command::Node(NodeCommand::Report(clock_report(LEADER, start.after(elapsed))));
+        let uptime = Some(Uptime { process, elapsed });
+        cluster.propose(Proposal { uptime, ..proposal(Principal::Node(LEADER), command) }).reply.expect("reports");
     }
+    report(cluster, &[3, 4], start.after(duration));
 }
 
 fn set_peer_unseal(cluster: &mut Cluster, on: bool) {
     cluster.execute(PeerUnsealCommand::SetEnabled { enabled: on }).expect("switched");
 }
 
-/// Proposes a key transfer as a leader whose clock equals cluster time.
-fn transfer_key(cluster: &mut Cluster, node: u64, from_known_address: bool) -> Outcome {
-    let clock = cluster.state.time();
-    transfer_key_at(cluster, node, from_known_address, clock)
+fn transfer_to(node: u64, address_verified: bool) -> KeyTransfer {
+    KeyTransfer { node: NodeId(node), leader: LEADER, address: "10.0.0.2".to_owned(), address_verified }
 }
 
-fn transfer_key_at(cluster: &mut Cluster, node: u64, from_known_address: bool, clock: Time) -> Outcome {
-    let transfer = KeyTransfer {
-        node: NodeId(node),
-        leader: LEADER,
-        address: "10.0.0.2".to_owned(),
-        address_verified: from_known_address,
-    };
-    let expected = cluster.state.check_key_transfer(&transfer, clock).map(|()| Reply::Done);
-    let transfer = proposal(Principal::Node(LEADER), Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(transfer)));
-    let outcome = cluster.propose(Proposal { at: clock, ..transfer });
+fn transfer_key(cluster: &mut Cluster, node: u64, from_known_address: bool) -> Outcome {
+    let transfer = transfer_to(node, from_known_address);
+    let expected = cluster.state.check_key_transfer(&transfer, cluster.state.now()).map(|()| Reply::Done);
+    let command = Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(transfer));
+    let outcome = cluster.propose(proposal(Principal::Node(LEADER), command));
     assert_eq!(outcome.reply, expected, "precheck should match the result of apply");
     outcome
 }
@@ -169,63 +165,37 @@ fn offline_or_moved_node_needs_single_use_grant() {
 }
 
 #[test]
-fn pending_clock_jump_blocks_peer_unseal() {
-    let mut cluster = cluster();
-    set_peer_unseal(&mut cluster, true);
-    let later = INIT_TIME.after(Millis::from_hours(48));
-    report(&mut cluster, &[1, 2, 3, 4], later);
-    assert!(cluster.state.pending_clock_jump().is_some());
-    let refusal = cluster
-        .execute(PeerUnsealCommand::Approve { node: NodeId(2) })
-        .expect_err("no grant during a pending clock jump");
-    assert_eq!(refusal.reason, Reason::PreconditionFailed);
-    assert_eq!(refusal_reason(&transfer_key(&mut cluster, 2, true)), Some(Reason::PermissionDenied));
+fn downtime_ends_the_window_and_a_grant_even_before_wall_time_follows() {
+    for (has_grant, period) in [(false, PEER_UNSEAL_WINDOW), (true, PEER_UNSEAL_GRANT_TTL)] {
+        let mut cluster = cluster();
+        set_peer_unseal(&mut cluster, true);
+        if has_grant {
+            grant_unseal(&mut cluster);
+        }
+        let is_allowed = |stop: Millis| {
+            let now = Moment { wall: INIT_TIME.after(stop), ..cluster.state.now() };
+            cluster.state.check_key_transfer(&transfer_to(2, !has_grant), now).is_ok()
+        };
+        assert_eq!([Millis(period.0 - 1), period].map(is_allowed), [true, false]);
+        report(&mut cluster, &[1, 3], INIT_TIME.after(period));
+        assert_eq!(refusal_reason(&transfer_key(&mut cluster, 2, !has_grant)), Some(Reason::PermissionDenied));
+        report(&mut cluster, &[1, 3], INIT_TIME);
+        assert_eq!(transfer_key(&mut cluster, 2, !has_grant).reply, Ok(Reply::Done), "the clocks were wrong");
+    }
 }
 
 #[test]
-fn leader_clock_applies_when_cluster_time_stalls() {
+fn limits_that_start_while_clocks_are_ahead_end_by_running_time() {
     let mut cluster = cluster();
     set_peer_unseal(&mut cluster, true);
-    // Half of the nodes are offline, so cluster time is stalled.
-    let stalled_time = cluster.state.time();
-    let expiry = stalled_time.after(PEER_UNSEAL_WINDOW);
-    assert_eq!(
-        refusal_reason(&transfer_key_at(&mut cluster, 2, true, expiry)),
-        Some(Reason::PermissionDenied),
-        "offline for an hour by the leader's clock"
-    );
-    // A node that sends a report while cluster time is stalled counts as recently online by the leader's clock.
-    let mut send_report = |node_clock: Time, leader_clock: Time| {
-        let report = clock_report(NodeId(2), node_clock);
-        let request = proposal(Principal::Node(NodeId(2)), Command::Node(NodeCommand::Report(report)));
-        cluster.propose(Proposal { at: leader_clock, ..request }).reply.expect("should be present");
-    };
-    send_report(expiry, expiry);
-    assert!(cluster.state.time() == stalled_time, "cluster time should be stalled");
-    let later = expiry.after(Millis(PEER_UNSEAL_WINDOW.0 - 1));
-    assert_eq!(
-        transfer_key_at(&mut cluster, 2, true, later).reply,
-        Ok(Reply::Done),
-        "recently online by the leader's clock"
-    );
-    assert_eq!(
-        refusal_reason(&transfer_key_at(&mut cluster, 2, true, stalled_time)),
-        Some(Reason::PermissionDenied),
-        "leader's clock was set back"
-    );
-    grant_unseal(&mut cluster);
-    let expiry = stalled_time.after(PEER_UNSEAL_GRANT_TTL);
-    assert_eq!(
-        refusal_reason(&transfer_key_at(&mut cluster, 2, false, expiry)),
-        Some(Reason::PermissionDenied),
-        "grant expired by the leader's clock"
-    );
-    let before_expiry = Time(expiry.0 - 1);
-    assert_eq!(transfer_key_at(&mut cluster, 2, false, before_expiry).reply, Ok(Reply::Done));
-    // A leader clock that is behind does not extend a grant that has expired in cluster time.
-    grant_unseal(&mut cluster);
-    advance_time(&mut cluster, PEER_UNSEAL_GRANT_TTL);
-    assert_eq!(refusal_reason(&transfer_key_at(&mut cluster, 2, false, stalled_time)), Some(Reason::PermissionDenied));
+    report(&mut cluster, &[1, 2, 3], INIT_TIME.after(Millis::from_days(300)));
+    assert_eq!(transfer_key(&mut cluster, 2, true).reply, Ok(Reply::Done));
+    report(&mut cluster, &[1, 3], INIT_TIME);
+    assert_eq!(refusal_reason(&transfer_key(&mut cluster, 2, true)), Some(Reason::LimitExceeded));
+    advance_time(&mut cluster, PEER_UNSEAL_COOLDOWN);
+    assert_eq!(transfer_key(&mut cluster, 2, true).reply, Ok(Reply::Done));
+    advance_time(&mut cluster, PEER_UNSEAL_WINDOW);
+    assert_eq!(refusal_reason(&transfer_key(&mut cluster, 2, true)), Some(Reason::PermissionDenied));
 }
 
 #[test]
@@ -239,10 +209,6 @@ fn key_transfers_are_rate_limited_per_node() {
     assert_eq!(refusal_reason(&transfer_key(&mut cluster, 2, true)), Some(Reason::LimitExceeded));
     advance_time(&mut cluster, Millis(1));
     assert_eq!(transfer_key(&mut cluster, 2, true).reply, Ok(Reply::Done));
-    // Cluster time may be stalled until the node is unsealed, so the leader's clock counts too.
-    let later = cluster.state.time().after(PEER_UNSEAL_COOLDOWN);
-    assert_eq!(refusal_reason(&transfer_key_at(&mut cluster, 2, true, Time(later.0 - 1))), Some(Reason::LimitExceeded));
-    assert_eq!(transfer_key_at(&mut cluster, 2, true, later).reply, Ok(Reply::Done));
 }
 
 fn helper() -> OperatorName {

@@ -55,8 +55,13 @@ fn as_node(cluster: &mut Cluster, command: impl Into<Command>) -> Outcome {
 }
 
 fn chain(days: u64) -> Box<Chain> {
-    let fields = b"\x82\xaccertificates\x91\xc4\x01\x30\xa9not_after\xcf".as_slice();
-    Box::new(state::codec::decode(&[fields, &day(days).0.to_be_bytes()].concat()).expect("stored form of a chain"))
+    chain_between(0, days)
+}
+
+fn chain_between(first_day: u64, last_day: u64) -> Box<Chain> {
+    let fields = b"\x83\xaccertificates\x91\xc4\x01\x30\xaanot_before\xcf".as_slice();
+    let bytes = [fields, &day(first_day).0.to_be_bytes(), b"\xa9not_after\xcf", &day(last_day).0.to_be_bytes()];
+    Box::new(state::codec::decode(&bytes.concat()).expect("stored form of a chain"))
 }
 
 pub(crate) fn key(id: u8) -> Box<CertificateIssuerKey> {
@@ -142,7 +147,7 @@ fn revoke(namespace: &str, number: usize, presented: Option<SignedCertificate>) 
 /// Returns the first key's revocation count, and the serial numbers for its CRL.
 fn crl(state: &State) -> (u64, Vec<Serial>) {
     let (_, _, version) = state.certificate_issuer_key(&KEY).expect("key exists");
-    (version.revocation_count, state.revoked_certificates(&KEY, Time(0)).map(|(serial, _)| serial).collect())
+    (version.revocation_count, state.revoked_certificates(&KEY).map(|(serial, _)| serial).collect())
 }
 
 fn versions(state: &State) -> Vec<(u32, &'static str)> {
@@ -206,10 +211,13 @@ fn older_certificates_do_not_renew_a_newer_one() {
     let mut cluster = cluster();
     let expiring = |state: &State| -> Vec<Serial> {
         let serials = Vec::from_iter(state.unrenewed_certificates(day(0), Millis::from_days(30)).map(|row| row.0));
-        assert_eq!(state.resource_expiries(Some(&ns("pay")), day(0), day(30), 10, &|_, _| true).len(), serials.len());
+        assert_eq!(
+            state.resource_expiries(Some(&ns("pay")), state.now(), day(30), 10, &|_, _| true).len(),
+            serials.len()
+        );
         // Hidden items do not count toward the limit, so one scan reaches all of them.
         let checked = std::cell::Cell::new(0_usize);
-        let shown = state.resource_expiries(Some(&ns("pay")), day(0), day(30), 1, &|_, _| {
+        let shown = state.resource_expiries(Some(&ns("pay")), state.now(), day(30), 1, &|_, _| {
             checked.set(checked.get() + 1);
             false
         });
@@ -347,9 +355,12 @@ fn authority_rotation_allows_for_the_lifetime_of_jwt_svids() {
     let EntryCommand::Create { namespace, name, body } = create_entry("a", "example.org") else { unreachable!() };
     let long = EntryBody { jwt_svid_ttl: Some(ttl), ..body.clone() };
     run(&mut cluster, EntryCommand::Create { namespace: ns("pay"), name: name.clone(), body: long }).expect("created");
-    assert_eq!(cluster.state.svid_ttl_max(INIT_TIME), ttl);
+    assert_eq!(cluster.state.svid_ttl_max(cluster.state.now()), ttl);
     run(&mut cluster, EntryCommand::Update { namespace, name, body }).expect("updated");
-    assert_eq!([INIT_TIME, day(1)].map(|now| cluster.state.svid_ttl_max(now)), [ttl, Millis::from_hours(1)]);
+    assert_eq!(
+        [INIT_TIME, day(1)].map(|now| cluster.state.svid_ttl_max(types::Moment::start(now))),
+        [ttl, Millis::from_hours(1)]
+    );
 }
 
 /// Returns a command that creates an entry of `pay` with one DNS name, which may use the variable `host`.
@@ -589,6 +600,37 @@ fn leader_removes_certificates_and_retired_versions_after_retention() {
 }
 
 #[test]
+fn clocks_that_are_ahead_remove_and_release_nothing() {
+    let mut cluster = cluster();
+    issue(&mut cluster, signed(1, "a.example.org", 90)).expect("issued");
+    issue(&mut cluster, signed(2, "b.example.org", 90)).expect("issued");
+    run(&mut cluster, revoke("pay", 1, None)).expect("revoked");
+    for command in [renew(2), import(2, 200)] {
+        run(&mut cluster, command).expect("accepted");
+    }
+    cluster.set_clocks(day(3_000));
+    assert_eq!(cluster.state.certificate_cleanup_due(), None);
+    run(&mut cluster, destroy_namespace("pay")).expect("destroyed");
+    assert_eq!(run(&mut cluster, delete_issuer(false)), Err(Reason::PreconditionFailed), "it has certificates");
+    cluster.set_clocks(INIT_TIME);
+    assert_eq!(crl(&cluster.state), (2, vec![serial(1), serial(2)]));
+    assert_eq!(versions(&cluster.state), [(1, "retired"), (2, "active")]);
+}
+
+#[test]
+fn previous_version_signs_while_the_active_one_is_not_valid_yet() {
+    let mut cluster = cluster();
+    let signer = |cluster: &Cluster| cluster.state.signing_version(&corp()).map(|(number, _)| number);
+    cluster.set_clocks(day(365));
+    let renewal = CertificateIssuerCommand::Renew { name: corp(), key: key(2), chain: Some(chain_between(365, 700)) };
+    run(&mut cluster, renewal).expect("renewed");
+    assert_eq!(signer(&cluster), Some(2));
+    cluster.set_clocks(INIT_TIME);
+    assert_eq!(signer(&cluster), Some(1));
+    issue(&mut cluster, signed(1, "a.example.org", 90)).expect("issued");
+}
+
+#[test]
 fn large_inventory_removes_expired_certificates_sooner() {
     let mut cluster = cluster();
     for number in 0..=CERTIFICATES_PER_NAMESPACE_MAX / 4 {
@@ -608,7 +650,7 @@ fn nodes_erase_discarded_issuer_keys_at_once() {
     let (node, _) = cluster.state.nodes().next().expect("has a node");
     for (command, discards_key) in [(renew(2), false), (renew(3), true), (delete_issuer(true), true)] {
         run(&mut cluster, command).expect("accepted");
-        let due = cluster.state.erasure_due(node, cluster.state.time());
+        let due = cluster.state.erasure_due(node, cluster.state.now());
         assert_eq!(due, discards_key.then_some(Revision(cluster.index)));
     }
     assert_eq!((cluster.state.destructions().count(), cluster.state.check()), (1, Ok(())));
@@ -645,7 +687,7 @@ fn issuer_in_use_is_deleted_only_by_force() {
     let state = &cluster.state;
     let old = state.certificate(&ns("pay"), &serial(1)).expect("the row is kept");
     assert_eq!((state.certificate_chain(old), state.profiles_of_issuer(&corp()).count()), (None, 0));
-    assert_eq!(state.revoked_certificates(&SpkiHash([2; 32]), Time(0)).count(), 0);
+    assert_eq!(state.revoked_certificates(&SpkiHash([2; 32])).count(), 0);
 }
 
 #[test]
@@ -690,7 +732,7 @@ fn imported_issuer_keeps_revocations_and_accepts_new_ones() {
     run(&mut cluster, other).expect("created");
     let same_serial = SignedCertificate { issuer_key: other_key, ..signed(8, "a.example.org", 90) };
     run(&mut cluster, revoke("pay", 8, Some(same_serial))).expect("revoked");
-    assert_eq!(cluster.state.revoked_certificates(&other_key, Time(0)).count(), 1);
+    assert_eq!(cluster.state.revoked_certificates(&other_key).count(), 1);
     assert!(cluster.state.imported_revocations(&KEY).any(|part| part.get(&serial(8)).is_some()));
 
     run(&mut cluster, delete_issuer(true)).expect("deleted");

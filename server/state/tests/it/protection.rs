@@ -146,13 +146,12 @@ fn version_becomes_primary_when_it_is_protected() {
     assert_eq!(cluster.state.protection().index, Some(Revision(second)), "the index should never decrease");
 
     // No scheduled rotation piles up behind a version that is waiting.
-    let later = INIT_TIME.after(Millis::from_hours(3));
     (1..=18).for_each(|step| cluster.advance_to(INIT_TIME.after(Millis::from_secs(step * 600))));
-    assert_eq!(cluster.state.rotations_due(later).count(), 0);
+    assert_eq!(cluster.state.rotations_due(cluster.state.now()).count(), 0);
     assert_eq!(refusal_reason(as_leader(&mut cluster, rotation(3, RotationCause::Schedule))), Some(Reason::NotDue));
     protect(&mut cluster, third);
     assert_eq!(primary_and_pending(&cluster), (3, vec![]));
-    assert_eq!(cluster.state.rotations_due(later).count(), 1);
+    assert_eq!(cluster.state.rotations_due(cluster.state.now()).count(), 1);
 
     protect(&mut cluster, u64::MAX);
     cluster.execute(rotation(3, RotationCause::Operator)).expect("rotates");

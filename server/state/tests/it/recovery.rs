@@ -1,13 +1,10 @@
 //! Tests of admin recovery: a caller with access to a seal enrolls a new admin without changing existing operators.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use state::{
-    Command, Effect, IdempotencyKey, NodeReport, OperatorCommand, Outcome, Proposal, Reply, RoleCommand, SealProof,
-    rows,
-};
+use state::{Command, Effect, IdempotencyKey, OperatorCommand, Outcome, Proposal, Reply, RoleCommand, SealProof, rows};
 use types::{Binding, Millis, NodeId, OperatorName, Principal, Reason, Refusal, Role, Scope, SpkiHash};
 
-use crate::common::{Cluster, INIT_TIME, node_report, proposal, request_id, root};
+use crate::common::{Cluster, INIT_TIME, proposal, request_id, root};
 
 const KEY: SpkiHash = SpkiHash([77; 32]);
 
@@ -43,11 +40,11 @@ fn recovery_enrolls_one_admin_idempotently() {
     let outcome = propose_as_seal(&mut cluster, 1, recover("rescue", KEY));
     assert_eq!(outcome.reply, Ok(Reply::Done));
     assert!(outcome.effects.iter().any(|effect| matches!(effect, Effect::OperatorRecovered { .. })));
-    assert_eq!(cluster.state.principal_by_spki(&KEY, INIT_TIME), Ok(Principal::Operator(name("rescue"))));
+    assert_eq!(cluster.state.principal_by_spki(&KEY, cluster.state.now()), Ok(Principal::Operator(name("rescue"))));
     let bindings: Vec<Role> =
         cluster.state.bindings_of(&Principal::Operator(name("rescue"))).map(|bindings| bindings.role).collect();
     assert_eq!(bindings, [Role::Admin]);
-    assert_eq!(cluster.state.recovered_admins(INIT_TIME).collect::<Vec<_>>(), [&name("rescue")]);
+    assert_eq!(cluster.state.recovered_admins(cluster.state.now()).collect::<Vec<_>>(), [&name("rescue")]);
     // Neither a retry nor a new request with the same key enrolls another operator.
     let hash = cluster.state.content_hash();
     assert_eq!(propose_as_seal(&mut cluster, 1, recover("rescue", KEY)).reply, Ok(Reply::Done));
@@ -91,7 +88,7 @@ fn recovery_refuses_used_names_and_keys() {
     propose_as_seal(&mut cluster, 3, recover("rescue", KEY)).reply.expect("enrolls");
     let revoke = Command::Operator(OperatorCommand::Revoke { name: name("rescue") });
     cluster.execute(revoke).expect("another admin revokes the recovered admin");
-    assert_eq!(cluster.state.recovered_admins(INIT_TIME).count(), 0);
+    assert_eq!(cluster.state.recovered_admins(cluster.state.now()).count(), 0);
     assert_eq!(refusal_reason(propose_as_seal(&mut cluster, 4, recover("rescue", KEY))), Some(Reason::AlreadyExists));
     assert_eq!(
         refusal_reason(propose_as_seal(&mut cluster, 5, recover("again", KEY))),
@@ -135,13 +132,7 @@ fn recovery_mark_spreads_to_new_admins() {
     for other in ["clerk", "friend"] {
         execute_as(&mut cluster, "rescue", Command::Role(RoleCommand::Grant(admin_binding(other)))).expect("grants");
     }
-    let next = INIT_TIME.after(Millis(1_000));
-    let report = NodeReport {
-        audit_root: crypto::hash::sha256(b""),
-        api_address: "a:1".to_owned(),
-        ..node_report(NodeId(1), next)
-    };
-    cluster.send_report(report).reply.expect("reports");
+    cluster.run_for(Millis(1_000));
     execute_as(&mut cluster, "rescue", enroll("gone", 83)).expect("enrolls");
     for marked in ["clerk", "friend", "gone"] {
         let row =

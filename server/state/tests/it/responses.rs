@@ -5,7 +5,7 @@ use state::limits::{ENROLLMENT_TTL_MAX, FINDING_SOURCES_MAX, FINDINGS_PER_OWNER_
 use state::rows::SecuritySettings;
 use state::{
     AgentCommand, Command, DetectionCommand, FindingCommand, FindingId, JoinKind, JoinTokenCommand, OperatorCommand,
-    Proposal, Reply, ResponseCommand, RoleCommand,
+    Reply, ResponseCommand, RoleCommand,
 };
 use types::detection::{Alert, EvidenceSource, ResponseStep, Severity, Verdict};
 use types::{
@@ -13,6 +13,7 @@ use types::{
 };
 
 use crate::common::{Cluster, INIT_TIME, agent, proposal, root};
+use crate::detection::run_until;
 use crate::signals::{at, cluster_with_provider};
 
 pub(crate) const API: &str = "spiffe://example.org/ns/default/api";
@@ -109,15 +110,17 @@ pub(crate) fn new_alert(second: u64, rule: &str, subject: &str, source: &str, st
 
 /// Applies the commands that are due in the given second, as the leader does, and checks that they settle.
 pub(crate) fn reconcile(cluster: &mut Cluster, second: u64) {
+    run_until(cluster, at(second));
     for _ in 0..20 {
-        let Some(command) = cluster.state.responses_due(at(second)).into_iter().next() else { break };
+        let Some(command) = cluster.state.responses_due(cluster.state.now()).into_iter().next() else { break };
         as_leader(cluster, second, Command::Response(command)).expect("a due command should be accepted");
     }
-    assert_eq!(cluster.state.responses_due(at(second)), []);
+    assert_eq!(cluster.state.responses_due(cluster.state.now()), []);
 }
 
 pub(crate) fn as_leader(cluster: &mut Cluster, second: u64, command: Command) -> Result<Reply, Reason> {
-    let proposal = Proposal { at: at(second), ..proposal(Principal::Node(NodeId(1)), command) };
+    run_until(cluster, at(second));
+    let proposal = proposal(Principal::Node(NodeId(1)), command);
     cluster.propose(proposal).reply.map_err(|refusal| refusal.reason)
 }
 
@@ -363,7 +366,7 @@ fn only_an_ongoing_attack_is_contained_when_room_frees_up() {
     assert_eq!(summary(&cluster, ongoing), "skipped quarantine");
     reconcile(&mut cluster, HOUR);
     assert_eq!([over, ongoing].map(|id| summary(&cluster, id)), ["skipped quarantine", "active quarantine"]);
-    assert_eq!(cluster.state.response(ongoing).map(|row| row.expires), Some(at(2 * HOUR)));
+    assert_eq!(cluster.state.response(ongoing).map(|row| row.expires.time(row.created)), Some(at(2 * HOUR)));
 }
 
 #[test]
@@ -408,7 +411,7 @@ fn resolved_finding_gets_no_response() {
     let id = report(&mut cluster, 0, "test", API, NODES, "quarantine");
     let resolve = FindingCommand::Resolve { id, verdict: Verdict::Malicious, comment: String::new() };
     cluster.execute(Command::Finding(resolve)).expect("resolved");
-    assert_eq!(cluster.state.responses_due(at(1)), []);
+    assert_eq!(cluster.state.responses_due(cluster.state.now()), []);
 }
 
 #[test]

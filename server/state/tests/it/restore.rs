@@ -133,7 +133,11 @@ fn quarantined_namespace_is_unusable_until_released() {
     let refusal = cluster.state.check_not_quarantined(&default_ns()).expect_err("quarantined");
     assert_eq!(refusal.reason, Reason::RestoreQuarantine);
     assert!(refusal.message.contains("`chancery namespace release default`"), "{}", refusal.message);
-    assert_eq!(cluster.state.rotations_due(Time::NEVER).count(), 0, "quarantined keys should not be rotated");
+    assert_eq!(
+        cluster.state.rotations_due(types::Moment::start(Time::NEVER)).count(),
+        0,
+        "quarantined keys should not be rotated"
+    );
     let last = cluster.state.key(&default_ns(), &orders()).expect("key exists").last_version;
     assert_eq!(refusal_reason(rotate(&mut cluster, last)), Some(Reason::RestoreQuarantine));
 
@@ -146,7 +150,7 @@ fn quarantined_namespace_is_unusable_until_released() {
     assert_eq!(cluster.execute(release()), Ok(Reply::Done));
     assert!(cluster.state.check_not_quarantined(&default_ns()).is_ok());
     assert_eq!(refusal_reason(cluster.execute(release())), Some(Reason::PreconditionFailed), "already released");
-    assert_eq!(cluster.state.rotations_due(Time::NEVER).count(), 1);
+    assert_eq!(cluster.state.rotations_due(types::Moment::start(Time::NEVER)).count(), 1);
     cluster.state.check().expect("consistent");
 }
 
@@ -200,19 +204,13 @@ fn two_restores_of_one_backup_use_disjoint_numbers() {
 }
 
 #[test]
-fn restore_moves_time_backward_only_to_a_trusted_clock() {
-    let wrong = RESTORE_TIME.after(Millis::from_days(366));
-    for (trusted_clock, expected) in [(None, wrong), (Some(RESTORE_TIME), RESTORE_TIME)] {
+fn restore_takes_wall_time_from_its_machine_and_continues_running_time() {
+    for clocks in [INIT_TIME, RESTORE_TIME.after(Millis::from_days(366))] {
         let mut cluster = populated_cluster();
-        cluster.advance_to(wrong);
-        assert_eq!(rotate(&mut cluster, 2), Ok(Reply::Version(3)));
-        let mut command = open_generation_command(2, None);
-        let Command::Cluster(ClusterCommand::OpenGeneration(new)) = &mut command else { panic!("opens a generation") };
-        new.trusted_clock = trusted_clock;
-        propose_restore(&mut cluster, command).reply.expect("restores");
-        assert_eq!(cluster.state.time(), expected);
-        let version = cluster.state.key_version(&KeyId([8; 16]), 3).expect("exists");
-        assert_eq!(version.created <= RESTORE_TIME, trusted_clock.is_some());
+        cluster.set_clocks(clocks);
+        let running = cluster.state.now().running;
+        propose_restore(&mut cluster, open_generation_command(2, None)).reply.expect("restores");
+        assert_eq!(cluster.state.now(), types::Moment { wall: RESTORE_TIME, running });
     }
 }
 

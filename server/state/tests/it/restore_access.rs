@@ -25,7 +25,7 @@ fn only_an_incomplete_log_ends_tokens_and_drops_discovered_keys() {
     for quarantine in [None, Some(QuarantineReason::LogIncomplete)] {
         let state = restore(&backup, quarantine).state;
         let is_active =
-            |id| state.access_token(&id).is_some_and(|row| state.access_token_rejection(row, at(60)).is_none());
+            |id| state.access_token(&id).is_some_and(|row| state.access_token_rejection(row, state.now()).is_none());
         let has_keys = !state.identity_provider(&corp()).expect("exists").config.keys.is_empty();
         assert_eq!([is_active(LOGIN), is_active(SCIM_TOKEN), has_keys], [quarantine.is_none(); 3]);
         let providers = quarantine.map(|_| corp()).into_iter().collect();
@@ -75,7 +75,8 @@ fn populated() -> Cluster {
 
 fn create_token(cluster: &mut Cluster, actor: Principal, id: TokenId, principal: Principal, origin: TokenOrigin) {
     let authentication = Authentication { kind: CredentialKind::Login, ..Authentication::default() };
-    let token = Box::new(TokenGrant { secret_hash: [1; 32], principal, authentication, origin, expires: at(600) });
+    let expires = cluster.state.now().until(at(600));
+    let token = Box::new(TokenGrant { secret_hash: [1; 32], principal, authentication, origin, expires });
     let command: state::Command = AccessTokenCommand::Create { id, token }.into();
     cluster.execute_as(actor, command).reply.expect("created");
 }

@@ -9,8 +9,8 @@ use state::{
 };
 use types::limits::{BINDING_TTL_MAX, GROUP_MEMBERS_MAX, NAMESPACE_BINDINGS_LIMIT_DEFAULT};
 use types::{
-    Binding, GroupName, IdentityProviderName, Member, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason,
-    Role, Scope, SpkiHash, Time,
+    Binding, GroupName, IdentityProviderName, Member, Millis, Moment, NamespaceName, NodeId, OperatorName, Principal,
+    Reason, Role, Scope, SpkiHash, Time,
 };
 
 use crate::common::{Cluster, INIT_TIME, proposal, refusal_reason, short_or_long};
@@ -55,6 +55,7 @@ fn enroll(cluster: &mut Cluster, name: &str, key: u8) {
 fn roles_at(cluster: &Cluster, principal: &str, now: Time) -> Vec<Role> {
     let principal = Principal::parse(principal).expect("valid principal");
     let groups = cluster.state.groups_of(&principal, &BTreeSet::new());
+    let now = Moment::start(now);
     cluster.state.active_bindings(&principal, &groups, now).into_iter().map(|binding| binding.role).collect()
 }
 
@@ -136,13 +137,36 @@ fn expired_binding_is_ignored_and_then_pruned() {
     assert_eq!((roles_at(&cluster, WORKLOAD, early), prune(&mut cluster)), (vec![Role::KeyUser], Some(Reason::NotDue)));
     assert!(roles_at(&cluster, WORKLOAD, late).is_empty());
     let namespace = NamespaceName::default_namespace();
-    let listed = |now| cluster.state.unexpired_bindings(Some(&namespace), None, 10, now).items;
+    let listed = |now| cluster.state.unexpired_bindings(Some(&namespace), None, 10, Moment::start(now)).items;
     assert_eq!((listed(early), listed(late)), (vec![&grant], vec![]));
 
     cluster.advance_to(late);
-    assert_eq!(cluster.state.bindings_due(late).collect::<Vec<_>>(), [&grant]);
+    assert_eq!(cluster.state.bindings_due().collect::<Vec<_>>(), [&grant]);
     assert_eq!((prune(&mut cluster), cluster.state.role_grant(&grant)), (None, None));
     assert_eq!(cluster.state.check(), Ok(()));
+}
+
+#[test]
+fn wrong_clocks_neither_delete_a_binding_nor_extend_it() {
+    let ahead = INIT_TIME.after(Millis::from_days(365));
+    let ttl = Millis::from_hours(1);
+    for granted_at in [INIT_TIME, ahead] {
+        let mut cluster = Cluster::initialized();
+        let grant = binding(&format!("{WORKLOAD} key-user namespaces/default"));
+        let is_active = |cluster: &Cluster| {
+            !cluster.state.active_bindings(&grant.principal, &BTreeSet::new(), cluster.state.now()).is_empty()
+        };
+        cluster.set_clocks(granted_at);
+        cluster.execute(RoleCommand::GrantUntil(grant.clone(), granted_at.after(ttl))).expect("granted");
+        cluster.set_clocks(ahead.after(ttl));
+        let prune = proposal(Principal::Node(NodeId(1)), RoleCommand::Prune(grant.clone()).into());
+        assert_eq!(refusal_reason(cluster.propose(prune).reply), Some(Reason::NotDue));
+        assert_eq!((is_active(&cluster), cluster.state.bindings_due().count()), (false, 0));
+        cluster.set_clocks(INIT_TIME);
+        assert!(is_active(&cluster));
+        cluster.run_for(ttl);
+        assert_eq!((is_active(&cluster), cluster.state.bindings_due().count()), (false, 1));
+    }
 }
 
 #[test]
@@ -200,7 +224,7 @@ fn mapped_groups_belong_to_one_provider_and_end_with_it() {
     };
     let is_admin = |cluster: &Cluster, user: &str, claim: &str| {
         let user = Principal::parse(user).expect("valid principal");
-        cluster.state.holds_admin(&user, &BTreeSet::from([claim.to_owned()]), INIT_TIME)
+        cluster.state.holds_admin(&user, &BTreeSet::from([claim.to_owned()]), cluster.state.now())
     };
     cluster.execute(set_provider("corp")).expect("set");
     cluster.execute(set_provider("ci")).expect("set");

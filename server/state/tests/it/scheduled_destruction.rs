@@ -1,9 +1,8 @@
 //! Tests of scheduled destruction of versions, keys and namespaces. During the waiting period they are unusable and can
-//! be restored. They are destroyed once they are due and no clock jump is pending or unconfirmed.
+//! be restored. They are destroyed once their waiting period has passed in running time.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use crate::common::{Cluster, INIT_TIME, entry_body, new_generation, ns, orders, proposal, refusal_reason};
-use crate::membership::join;
 use kms::{KeyChange, KeySettings, VersionState, WrappedMaterial};
 use state::rows::{NamespaceLifecycle, QuarantineReason};
 use state::{
@@ -12,7 +11,7 @@ use state::{
 };
 use types::limits::{MIN_WAITING_PERIOD_DEFAULT, WAITING_PERIOD_DEFAULT};
 use types::{
-    EntryName, Generation, KeyId, KeyName, Millis, NodeId, Principal, Reason, Refusal, RootId, SpkiHash, Time,
+    EntryName, Generation, KeyId, KeyName, Millis, Moment, NodeId, Principal, Reason, Refusal, RootId, SpkiHash, Time,
 };
 
 const ID: KeyId = KeyId([8; 16]);
@@ -82,12 +81,7 @@ fn key(cluster: &Cluster) -> kms::Key {
 }
 
 fn due_count(state: &State) -> usize {
-    state.destructions_due(state.time()).count()
-}
-
-/// Adds a second node, because clock jumps are not detected in a single-node cluster.
-fn add_second_node(cluster: &mut Cluster) {
-    join(cluster, 2, false);
+    state.destructions_due(state.now()).count()
 }
 
 #[test]
@@ -96,13 +90,19 @@ fn version_is_destroyed_after_waiting_period() {
     assert!(destroy(Some(1)).requires_fence(), "scheduling a destruction requires a fence");
     cluster.execute(destroy(Some(1))).expect("scheduled");
     let due_at = INIT_TIME.after(Millis::from_days(7));
-    assert_eq!(version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due), Some(due_at));
+    assert_eq!(
+        version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due.time(cluster.state.now())),
+        Some(due_at)
+    );
     assert!(!version(&cluster, 1).wrapped.is_empty(), "material should be kept for a restore");
     assert_eq!(refusal_reason(key(&cluster).check_version_usable(1, &version(&cluster, 1))), Some(Reason::KeyDisabled));
     assert_eq!(key(&cluster).check_version_usable(2, &version(&cluster, 2)), Ok(()), "version 2 should stay usable");
     // Repeating the request does not postpone the destruction.
     cluster.execute(destroy(Some(1))).expect("already scheduled");
-    assert_eq!(version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due), Some(due_at));
+    assert_eq!(
+        version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due.time(cluster.state.now())),
+        Some(due_at)
+    );
     assert_eq!(refusal_reason(cluster.execute(set_enabled(Some(1), true))), Some(Reason::PreconditionFailed));
 
     assert_eq!(refusal_reason(execute_destruction(&mut cluster, Some(1))), Some(Reason::NotDue));
@@ -114,7 +114,7 @@ fn version_is_destroyed_after_waiting_period() {
     cluster.advance_to(due_at);
     let name = orders();
     let namespace = ns("default");
-    let first = cluster.state.destructions_due(due_at).next();
+    let first = cluster.state.destructions_due(Moment::start(due_at)).next();
     assert_eq!(first, Some(DestructionDue::Key { namespace: &namespace, name: &name, version: Some(1) }));
     cluster.state.check().expect("consistent");
     execute_destruction(&mut cluster, Some(1)).expect("destroyed");
@@ -192,101 +192,68 @@ fn deletion_protection_pauses_scheduled_destruction() {
     execute_destruction(&mut cluster, Some(1)).expect("destroyed");
 }
 
-/// Clocks that jump ahead must not cut a waiting period short.
 #[test]
-fn unconfirmed_clock_jump_blocks_destruction() {
-    let mut cluster = cluster_with_key();
-    add_second_node(&mut cluster);
-    cluster.advance_to(INIT_TIME.after(Millis::from_secs(1)));
-    cluster.execute(destroy(Some(1))).expect("scheduled");
-    let confirm = |to| Command::Cluster(ClusterCommand::ConfirmTime { to });
-    assert_eq!(refusal_reason(cluster.execute(confirm(Time(0)))), Some(Reason::PreconditionFailed));
-    let jumped_to = INIT_TIME.after(Millis::from_days(30));
-    cluster.advance_to(jumped_to);
-    assert!(cluster.state.pending_clock_jump().is_some());
-    assert_eq!(
-        (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
-        (0, Some(Reason::NotDue))
-    );
-    // After all clocks agree for more than ten minutes, rotations resume but destructions do not.
-    for minute in 1..=12 {
-        cluster.advance_to(jumped_to.after(Millis::from_secs(60 * minute)));
+fn wrong_clocks_never_shorten_the_waiting_period_and_at_most_double_it() {
+    let year = Millis::from_days(365);
+    let ahead = INIT_TIME.after(year);
+    for (case, at_request, afterward, days) in [
+        ("ahead, or downtime", INIT_TIME, ahead, 7),
+        ("behind", INIT_TIME, INIT_TIME.before(year), 14),
+        ("requested while ahead", ahead, INIT_TIME, 14),
+        ("requested while behind", INIT_TIME.before(year), INIT_TIME, 7),
+    ] {
+        let mut cluster = cluster_with_key();
+        cluster.set_clocks(at_request);
+        cluster.execute(destroy(Some(1))).expect("scheduled");
+        cluster.set_clocks(afterward);
+        cluster.run_for(Millis(Millis::from_days(days).0 - 1));
+        assert_eq!(due_count(&cluster.state), 0, "{case}");
+        assert_eq!(refusal_reason(execute_destruction(&mut cluster, Some(1))), Some(Reason::NotDue), "{case}");
+        cluster.run_for(Millis(1));
+        assert_eq!(due_count(&cluster.state), 1, "{case}");
+        execute_destruction(&mut cluster, Some(1)).expect("destroyed");
     }
-    assert!(cluster.state.pending_clock_jump().is_none());
-    let jump = cluster.state.unconfirmed_clock_jump().expect("jump is still unconfirmed");
-    assert_eq!((jump.from, jump.to), (INIT_TIME.after(Millis::from_secs(1)), jumped_to));
-    assert_eq!(
-        (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
-        (0, Some(Reason::NotDue))
-    );
-    let other = confirm(Time(jumped_to.0 - 1));
-    assert_eq!(
-        refusal_reason(cluster.execute(other)),
-        Some(Reason::PreconditionFailed),
-        "confirmation names a different jump"
-    );
-    cluster.execute(confirm(jumped_to)).expect("confirmed");
-    // The admin may be mistaken or malicious, so the whole waiting period remains.
-    let due = jumped_to.after(Millis::from_days(7));
-    assert_eq!(version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due), Some(due));
-    while cluster.state.time() < due {
-        assert_eq!(due_count(&cluster.state), 0);
-        cluster.advance_to(cluster.state.time().after(Millis::from_hours(1)));
+}
+
+#[test]
+fn restarts_with_clocks_further_ahead_destroy_nothing() {
+    let mut cluster = cluster_with_key();
+    let change = KeyChange { waiting_period: Some(DAY), ..KeyChange::default() };
+    cluster.execute(KeyCommand::Update { namespace: ns("default"), name: orders(), change }).expect("updated");
+    cluster.execute(set_enabled(None, false)).expect("disabled");
+    cluster.execute(destroy(None)).expect("scheduled");
+    let close =
+        NamespaceCommand::Destroy { name: ns("default"), waiting_period: Some(DAY), urgent: false, force: false };
+    cluster.execute(close).expect("closed");
+    for _ in 0..25 {
+        cluster.set_clocks(cluster.state.time().after(Millis::from_secs(59 * 60)));
+        cluster.run_for(Millis::from_secs(6));
     }
-    execute_destruction(&mut cluster, Some(1)).expect("destroyed");
+    assert!(cluster.state.time() > INIT_TIME.after(DAY));
+    assert_eq!(due_count(&cluster.state), 0);
+    assert_eq!(refusal_reason(execute_destruction(&mut cluster, None)), Some(Reason::NotDue));
+    assert_eq!(refusal_reason(execute_namespace_destruction(&mut cluster, "default")), Some(Reason::NotDue));
+    cluster.run_for(DAY);
+    assert_eq!(due_count(&cluster.state), 2);
 }
 
 #[test]
-fn pending_clock_jump_needs_one_confirmation() {
-    let mut cluster = cluster_with_key();
-    add_second_node(&mut cluster);
-    cluster.advance_to(INIT_TIME.after(Millis::from_secs(1)));
-    let jumped_to = INIT_TIME.after(Millis::from_days(30));
-    cluster.advance_to(jumped_to);
-    cluster.execute(ClusterCommand::ConfirmTime { to: jumped_to }).expect("confirmed");
-    cluster.advance_to(jumped_to.after(Millis::from_secs(60)));
-    assert!(cluster.state.pending_clock_jump().is_none() && cluster.state.unconfirmed_clock_jump().is_none());
-}
-
-/// An admin resets time, but the reset undoes only one minute of the jump.
-#[test]
-fn partial_time_reset_leaves_jump_unconfirmed() {
-    let mut cluster = cluster_with_key();
-    add_second_node(&mut cluster);
-    cluster.advance_to(INIT_TIME.after(Millis::from_secs(1)));
-    cluster.execute(destroy(Some(1))).expect("scheduled");
-    let jumped_to = INIT_TIME.after(Millis::from_days(30));
-    cluster.advance_to(jumped_to);
-    let earlier = jumped_to.before(Millis::from_secs(60));
-    cluster.advance_to(earlier);
-    cluster.execute(ClusterCommand::ResetTime).expect("reset by one minute");
-    assert_eq!(cluster.state.time(), earlier);
-    assert!(cluster.state.pending_clock_jump().is_some() && cluster.state.unconfirmed_clock_jump().is_some());
-    assert_eq!(
-        (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
-        (0, Some(Reason::NotDue))
-    );
-    // Undoing the whole jump leaves nothing to confirm.
-    cluster.advance_to(INIT_TIME.after(Millis::from_secs(2)));
-    cluster.execute(ClusterCommand::ResetTime).expect("should succeed");
-    assert!(cluster.state.pending_clock_jump().is_none() && cluster.state.unconfirmed_clock_jump().is_none());
-}
-
-/// If half of the clocks are behind, so is cluster time. The waiting period must still start at the time of the
-/// request.
-#[test]
-fn waiting_period_starts_at_later_clock() {
-    let mut cluster = cluster_with_key();
-    let requested_at = INIT_TIME.after(Millis::from_days(40));
-    let command = destroy(Some(1));
-    let days = Millis::from_days(7);
-    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-    let request = state::Proposal { at: requested_at, preconditions, ..proposal(crate::common::root(), command) };
-    cluster.propose(request).reply.expect("scheduled");
-    assert_eq!(
-        version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due),
-        Some(requested_at.after(days))
-    );
+fn rotation_is_due_by_either_time() {
+    let year = Millis::from_days(365);
+    let due = |cluster: &Cluster| cluster.state.rotations_due(cluster.state.now()).count();
+    let mut cluster = Cluster::initialized();
+    cluster.set_clocks(INIT_TIME.after(year));
+    let settings = KeySettings { rotation_period: Some(DAY), ..KeySettings::default() };
+    cluster.execute(create("default", "orders", ID, settings)).expect("create key");
+    cluster.set_clocks(INIT_TIME.after(year).after(DAY));
+    assert_eq!(due(&cluster), 1, "downtime counts");
+    cluster.set_clocks(INIT_TIME);
+    assert_eq!(due(&cluster), 0);
+    cluster.run_for(DAY);
+    assert_eq!(due(&cluster), 1, "the key was created while the clocks were ahead");
+    cluster.set_clocks(INIT_TIME.after(year).after(DAY));
+    assert_eq!((due(&cluster), cluster.state.overdue_key_count(cluster.state.now())), (1, 1));
+    cluster.state.check().expect("consistent");
 }
 
 #[test]
@@ -376,7 +343,7 @@ fn due_key_supersedes_its_due_versions() {
     cluster.advance_to(INIT_TIME.after(Millis::from_days(8)));
     let name = orders();
     let namespace = ns("default");
-    let destructions: Vec<_> = cluster.state.destructions_due(cluster.state.time()).collect();
+    let destructions: Vec<_> = cluster.state.destructions_due(cluster.state.now()).collect();
     assert_eq!(destructions, [DestructionDue::Key { namespace: &namespace, name: &name, version: None }]);
     execute_destruction(&mut cluster, None).expect("destroyed");
     assert_eq!(due_count(&cluster.state), 0);
@@ -440,14 +407,20 @@ fn restore_from_backup_restarts_waiting_periods() {
     open_generation(&mut cluster, later, None);
     assert_eq!(due_count(&cluster.state), 0);
     let new_due = later.after(Millis::from_days(7));
-    assert_eq!(version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due), Some(new_due));
-    assert_eq!(key(&cluster).scheduled_destruction.map(|scheduled| scheduled.due), Some(new_due));
+    assert_eq!(
+        version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due.time(cluster.state.now())),
+        Some(new_due)
+    );
+    assert_eq!(
+        key(&cluster).scheduled_destruction.map(|scheduled| scheduled.due.time(cluster.state.now())),
+        Some(new_due)
+    );
     let NamespaceLifecycle::DestroyScheduled(scheduled) =
         cluster.state.namespace(&ns("pay")).expect("row exists").lifecycle
     else {
         panic!("destruction should be scheduled")
     };
-    assert_eq!(scheduled.due, later.after(WAITING_PERIOD_DEFAULT));
+    assert_eq!(scheduled.due.time(cluster.state.now()), later.after(WAITING_PERIOD_DEFAULT));
     cluster.state.check().expect("consistent");
 }
 
@@ -511,7 +484,10 @@ fn namespace_closes_immediately_and_can_be_restored() {
     cluster.execute(close(None)).expect("closed");
     cluster.advance_to(INIT_TIME.after(WAITING_PERIOD_DEFAULT));
     let pay = ns("pay");
-    assert_eq!(cluster.state.destructions_due(Time::NEVER).next(), Some(DestructionDue::Namespace(&pay)));
+    assert_eq!(
+        cluster.state.destructions_due(Moment::start(Time::NEVER)).next(),
+        Some(DestructionDue::Namespace(&pay))
+    );
     let command = Command::Namespace(NamespaceCommand::ExecuteDestruction { name: ns("pay") });
     let outcome = cluster.propose(proposal(Principal::Node(NodeId(1)), command));
     assert_eq!(outcome.reply, Ok(Reply::Done));

@@ -14,7 +14,7 @@ use types::{Binding, GroupName, Member, Millis, NodeId, Principal, Reason, Refus
 
 use crate::common::{Cluster, INIT_TIME, default_ns, proposal, refusal_reason};
 use crate::mesh::Feed;
-use crate::signals::{at, cluster_with_provider, corp, jump_to, rejection, send};
+use crate::signals::{at, cluster_with_provider, corp, rejection, send};
 
 pub(crate) fn create(cluster: &mut Cluster, id: &str, name: &str, external_id: &str) -> Result<(), Refusal> {
     let user_name = Some(name.to_owned());
@@ -213,7 +213,7 @@ fn only_a_deleted_name_expires() {
     send(&mut cluster, 10, update("2", None, Some(false))).expect("deactivated");
     assert!(!cluster.state.signals_due());
 
-    jump_to(&mut cluster, at(0).after(SIGNAL_RETENTION).after(Millis::from_days(1)));
+    cluster.advance_to(at(0).after(SIGNAL_RETENTION).after(Millis::from_days(1)));
     cluster.propose(proposal(Principal::Node(NodeId(1)), SignalCommand::Prune.into())).reply.expect("pruned");
     assert_eq!(rejection(&cluster, "alice", "x", 11), None);
     assert_eq!(rejection(&cluster, "alice", "x", 5), Some("session_revoked"));

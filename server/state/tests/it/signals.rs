@@ -3,13 +3,15 @@
 
 use access::provider::ProviderConfig;
 use state::limits::SIGNAL_RETENTION;
-use state::{Command, IdentityProviderCommand, Proposal, SecurityEvent, SignalChange, SignalCommand};
+use state::{AccessTokenCommand, Command, IdentityProviderCommand, SecurityEvent, SignalChange, SignalCommand};
 use types::{
     Authentication, CredentialKind, IdentityProviderName, Millis, NodeId, Principal, Reason, Refusal, RiskLevel,
     Signals, Time,
 };
 
 use crate::common::{Cluster, INIT_TIME, proposal};
+
+const YEAR: u64 = 365 * 86_400;
 
 pub(crate) fn corp() -> IdentityProviderName {
     IdentityProviderName::parse("corp").expect("valid name")
@@ -29,20 +31,12 @@ pub(crate) fn at(seconds: u64) -> Time {
     INIT_TIME.after(Millis::from_secs(seconds))
 }
 
-/// Advances cluster time, and confirms the jump.
-pub(crate) fn jump_to(cluster: &mut Cluster, time: Time) {
-    cluster.advance_to(time);
-    if let Some(jump) = cluster.state.unconfirmed_clock_jump() {
-        cluster.execute(state::ClusterCommand::ConfirmTime { to: jump.to }).expect("confirmed");
-    }
-}
-
-/// Applies a command as the identity provider, with the leader's clock at the given second.
+/// Applies a command as the identity provider, after letting the cluster run until the given second.
 pub(crate) fn send(cluster: &mut Cluster, second: u64, command: impl Into<Command>) -> Result<(), Refusal> {
-    cluster
-        .propose(Proposal { at: at(second), ..proposal(Principal::IdentityProvider(corp()), command.into()) })
-        .reply
-        .map(drop)
+    if cluster.state.time() < at(second) {
+        cluster.advance_to(at(second));
+    }
+    cluster.propose(proposal(Principal::IdentityProvider(corp()), command.into())).reply.map(drop)
 }
 
 /// Returns why a JWT with this name and `sub`, from an authentication in the given second, is rejected.
@@ -111,6 +105,44 @@ fn a_timestamp_in_the_future_revokes_only_earlier_sessions() {
 }
 
 #[test]
+fn signals_from_clocks_that_were_ahead_block_nothing_later() {
+    let mut cluster = cluster_with_provider();
+    cluster.advance_to(at(100));
+    cluster.set_clocks(at(YEAR));
+    cluster.execute(AccessTokenCommand::RevokeAll { principal: user("alice") }).expect("revokes");
+    cluster.execute(SignalCommand::SetRisk { principal: user("sub-1"), risk: RiskLevel::High }).expect("set");
+    send(&mut cluster, 0, event("a", YEAR, SignalChange::DeviceCompliant(false))).expect("accepted");
+    cluster.set_clocks(at(100));
+    send(&mut cluster, 110, event("b", 110, SignalChange::Risk(RiskLevel::Low))).expect("accepted");
+    send(&mut cluster, 110, event("c", 110, SignalChange::DeviceCompliant(true))).expect("accepted");
+    assert_eq!((alice(&cluster).risk, alice(&cluster).device_compliant), (RiskLevel::Low, Some(true)));
+    assert_eq!(rejection(&cluster, "alice", "sub-1", 99), Some("session_revoked"));
+    assert_eq!(rejection(&cluster, "alice", "sub-1", 101), None);
+}
+
+#[test]
+fn wrong_clocks_lose_no_event() {
+    for wrong in [at(YEAR), at(0).before(Millis::from_hours(2))] {
+        let mut cluster = cluster_with_provider();
+        send(&mut cluster, 100, event_about(&[user("bob")], "a", 100, SignalChange::RevokeSessions)).expect("accepted");
+        cluster.set_clocks(wrong);
+        for (id, change) in [("b", SignalChange::RevokeSessions), ("c", SignalChange::Risk(RiskLevel::High))] {
+            let actor = Principal::IdentityProvider(corp());
+            cluster.propose(proposal(actor, event(id, 100, change).into())).reply.expect("accepted");
+        }
+        for clock in [wrong, at(100)] {
+            cluster.set_clocks(clock);
+            assert!(!cluster.state.signals_due());
+            assert_eq!(alice(&cluster).risk, RiskLevel::High, "{wrong} {clock}");
+            for (name, sub) in [("alice", "sub-1"), ("bob", "sub-2")] {
+                assert_eq!(rejection(&cluster, name, sub, 99), Some("session_revoked"), "{wrong} {clock}");
+                assert_eq!(rejection(&cluster, name, sub, 101), None, "{wrong} {clock}");
+            }
+        }
+    }
+}
+
+#[test]
 fn revoking_one_session_spares_the_others() {
     let mut cluster = cluster_with_provider();
     let keys = [Signals::session_key(&corp(), "s1"), Signals::unknown_session_key(&corp(), "sub-1")];
@@ -132,7 +164,7 @@ fn an_admin_lowers_what_an_event_raised_under_another_identifier() {
     send(&mut cluster, 0, event("a", 0, high)).expect("accepted");
     assert_eq!(alice(&cluster).risk, RiskLevel::Low);
 
-    jump_to(&mut cluster, at(0).after(SIGNAL_RETENTION).after(Millis::from_days(1)));
+    cluster.advance_to(at(0).after(SIGNAL_RETENTION).after(Millis::from_days(1)));
     assert!(!cluster.state.signals_due(), "the override must last as long as the raised level");
     let now = cluster.state.time().since(INIT_TIME).0 / 1_000;
     send(&mut cluster, now, event("b", now, high)).expect("accepted");
@@ -144,7 +176,7 @@ fn an_admin_lowers_what_an_event_raised_under_another_identifier() {
 fn a_revocation_outlives_its_row() {
     let mut cluster = cluster_with_provider();
     send(&mut cluster, 10, event("a", 10, SignalChange::RevokeSessions)).expect("accepted");
-    jump_to(&mut cluster, at(0).after(SIGNAL_RETENTION).after(Millis::from_days(1)));
+    cluster.advance_to(at(0).after(SIGNAL_RETENTION).after(Millis::from_days(1)));
     cluster.propose(proposal(Principal::Node(NodeId(1)), SignalCommand::Prune.into())).reply.expect("pruned");
     let keys: Vec<_> = cluster.state.signals().map(|(key, _)| key.to_string()).collect();
     assert_eq!(keys, ["identityProviders/corp"]);

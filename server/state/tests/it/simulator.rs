@@ -34,7 +34,7 @@ fn comparable(finding: &Finding, response: Option<&Response>) -> (Finding, Optio
 
 /// Returns the second in which the next response expires.
 fn first_expiry(cluster: &Cluster) -> Option<u64> {
-    cluster.state.active_responses().map(|(_, row)| row.expires.since(at(0)).0 / 1_000).min()
+    cluster.state.active_responses().map(|(_, row)| row.expires.time(row.created).since(at(0)).0 / 1_000).min()
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn simulator_and_cluster_agree() {
     for reason in ["Break-glass", "other trust domains", "outside a namespace", "The limit"] {
         assert!(responses().any(|(_, row)| row.state.reason().contains(reason)), "{reason}");
     }
-    let is_expiry = |time| responses().any(|(_, other)| other.state.as_str() == "expired" && other.expires == time);
+    let is_expiry = |at| responses().any(|(_, other)| other.state == state::rows::ResponseState::Expired { at });
     assert!(responses().any(|(_, row)| is_expiry(row.created)), "no response waited for room");
     assert!(responses().any(|(_, row)| !row.proxies.is_empty()));
 }

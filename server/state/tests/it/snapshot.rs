@@ -117,7 +117,7 @@ fn golden_bytes() {
     let digest: String = crypto::hash::sha256(&bytes).iter().map(|byte| format!("{byte:02x}")).collect();
     let head: String = bytes.iter().take(64).map(|byte| format!("{byte:02x}")).collect();
     expect![[r#"
-        3247 bytes
-        sha256 d677ee3ed34754ff174dc56421ceba3ea79f07859c453e6cdf4f8bce33e81562
-        begins 4348595354415401000000ff0192c086a26964c41001010101010101010101010101010101ac74727573745f646f6d61696eab6578616d706c652e6f7267a473"#]].assert_eq(&format!("{} bytes\nsha256 {digest}\nbegins {head}", bytes.len()));
+        3525 bytes
+        sha256 36752dd3be14286741334a562d0c438d868ccd268dddcae469c6ba4070cda07d
+        begins 4348595354415402000000ff0192c086a26964c41001010101010101010101010101010101ac74727573745f646f6d61696eab6578616d706c652e6f7267a473"#]].assert_eq(&format!("{} bytes\nsha256 {digest}\nbegins {head}", bytes.len()));
 }

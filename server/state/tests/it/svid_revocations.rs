@@ -155,6 +155,21 @@ fn agent_receives_the_unexpired_revocations_of_its_namespaces() {
 }
 
 #[test]
+fn wrong_clocks_neither_end_a_revocation_nor_keep_it_forever() {
+    let ahead = INIT_TIME.after(Millis::from_days(365));
+    for (revoked, later) in [(INIT_TIME, ahead), (ahead, INIT_TIME)] {
+        let mut cluster = cluster_with_agent();
+        cluster.set_clocks(revoked);
+        assert_eq!(as_admin(&mut cluster, command(Revoke, "api")), None);
+        cluster.set_clocks(later);
+        cluster.run_for(Millis(SVID_TTL_MAX.0 - 1));
+        assert_eq!(cluster.state.revocations(&default_ns()).count(), 1);
+        cluster.run_for(Millis(SVID_TTL_MAX.0 + 1));
+        assert_eq!(cluster.state.revocations(&default_ns()).count(), 0);
+    }
+}
+
+#[test]
 fn only_a_ban_revokes_an_agents_svids_and_only_earlier_ones() {
     let mut cluster = cluster_with_agent();
     let earlier = svid_serial(&cluster, EDGE_KEY);

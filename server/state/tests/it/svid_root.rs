@@ -3,8 +3,8 @@
 
 use ca::pki::{Chain, RevocationReason, inspect};
 use state::rows::{AuthorityCertificate, QuarantineReason};
-use state::{AuthorityCommand, AuthorityStep, CertificateIssuerCommand, ClusterCommand, Command, CompromiseCommand};
-use types::{CertificateIssuerName, Millis, NodeId, Principal, Reason, SpkiHash};
+use state::{AuthorityCommand, AuthorityStep, CertificateIssuerCommand, Command, CompromiseCommand};
+use types::{CertificateIssuerName, NodeId, Principal, Reason, SpkiHash};
 
 use crate::common::{Cluster, INIT_TIME, proposal};
 use crate::pki::{corp, create_issuer, day, key, serial};
@@ -134,17 +134,13 @@ fn retired_authority_can_be_tainted_while_the_root_keeps_it_valid() {
 }
 
 #[test]
-fn reset_of_time_withholds_the_root() {
-    let (mut cluster, _) = cluster_with_root();
-    let ahead = INIT_TIME.after(Millis::from_hours(3));
-    cluster.advance_to(ahead);
-    publish_authority(&mut cluster, 2, ahead).expect("publishes");
-    let future = cluster.state.uncertified_authorities().next().expect("has one").key;
-    assert_eq!(certify(&mut cluster, future, 1), Ok(()));
-    cluster.report(NodeId(1), INIT_TIME.after(Millis::from_hours(1)));
-    assert_eq!(run(&mut cluster, ClusterCommand::ResetTime), Ok(()));
-    assert!(cluster.state.authority(&future).is_none() && cluster.state.published_lasting_root().is_none());
-    assert_ne!(cluster.state.revoked_authorities(&key(1).id).count(), 0);
+fn clocks_that_are_ahead_end_neither_a_revocation_nor_the_withholding() {
+    let (mut cluster, authority) = cluster_with_root();
+    assert_eq!(run(&mut cluster, AuthorityCommand::Taint { authority, force: true }), Ok(()));
+    cluster.set_clocks(day(365));
+    publish_authority(&mut cluster, 2, day(365)).expect("publishes");
+    assert!(cluster.state.authority(&authority).is_some() && cluster.state.published_lasting_root().is_none());
+    assert_eq!(cluster.state.revoked_authorities(&key(1).id).count(), 1);
 }
 
 #[test]

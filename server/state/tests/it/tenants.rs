@@ -12,8 +12,8 @@ use state::{
     SubjectCommand,
 };
 use types::{
-    AliasName, Binding, EntryName, KeyId, KeyName, Labels, Millis, NamespaceName, Preconditions, Principal, Reason,
-    Refusal, Role, Scope, SubjectHash, Time,
+    AliasName, Binding, EntryName, KeyId, KeyName, Labels, Millis, Moment, NamespaceName, Preconditions, Principal,
+    Reason, Refusal, Role, Scope, SubjectHash, Time,
 };
 
 use crate::common::{Cluster, edge, entry_body, ns, proposal, refusal_reason, root, short_or_long};
@@ -245,7 +245,7 @@ fn automatic_rotation_takes_turns_and_stops_at_twice_the_quota() {
     }
     cluster.execute(build_command(&cluster.state, ns("pay"), "blue", (0, 9))).expect("created");
     let due = |cluster: &Cluster| -> Vec<String> {
-        cluster.state.rotations_due(Time::NEVER).map(|due| due.namespace.to_string()).collect()
+        cluster.state.rotations_due(Moment::start(Time::NEVER)).map(|due| due.namespace.to_string()).collect()
     };
     assert_eq!(due(&cluster), ["pay-eu", "pay", "pay-eu", "pay-eu"]);
     set_quota(&mut cluster, "pay-eu", 2);

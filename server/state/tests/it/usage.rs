@@ -11,7 +11,9 @@ use state::{
     ClusterCommand, Command, KeyCommand, NamespaceCommand, NamespaceSettings, Outcome, Reply, State, UsageCommand,
     read_snapshot,
 };
-use types::{Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, SpkiHash, Time};
+use types::{
+    Generation, KeyId, KeyName, Millis, Moment, NamespaceName, NodeId, Principal, Reason, Refusal, SpkiHash, Time,
+};
 
 const ID: KeyId = KeyId([8; 16]);
 
@@ -80,7 +82,7 @@ fn leases_never_exceed_usage_limit() {
     assert_eq!(granted(&cluster, 1), Some(Usage { uses: 10_000, bytes: 0 }));
     assert_eq!(cluster.state.usage_levels(), [(UsageLevel::Exhausted, 1)].into());
     // The key has no rotation policy, so no rotation is due.
-    assert_eq!(cluster.state.rotations_due(Time::NEVER).count(), 0);
+    assert_eq!(cluster.state.rotations_due(Moment::start(Time::NEVER)).count(), 0);
     rotate(&mut cluster, 1, RotationCause::Count).expect_err("rotation is not due");
     let command = Command::Key(KeyCommand::AddVersion {
         namespace: ns(),
@@ -104,10 +106,11 @@ fn leases_never_exceed_usage_limit() {
 fn count_threshold_triggers_one_rotation() {
     let mut cluster = cluster_with_key(UsagePolicy { rotate_after: uses(1_000), ..UsagePolicy::default() });
     assert_eq!(lease(&mut cluster, 1, 999), Ok(999));
-    assert_eq!(cluster.state.rotations_due(INIT_TIME).count(), 0);
+    assert_eq!(cluster.state.rotations_due(Moment::start(INIT_TIME)).count(), 0);
     assert_eq!(refusal_reason(rotate(&mut cluster, 1, RotationCause::Count)), Some(Reason::NotDue));
     assert_eq!(lease(&mut cluster, 1, 1), Ok(125));
-    let due: Vec<_> = cluster.state.rotations_due(INIT_TIME).map(|due| (due.name.clone(), due.cause)).collect();
+    let due: Vec<_> =
+        cluster.state.rotations_due(Moment::start(INIT_TIME)).map(|due| (due.name.clone(), due.cause)).collect();
     assert_eq!(due, [(orders(), RotationCause::Count)]);
     // The version stays usable until the rotation happens.
     assert_eq!(lease(&mut cluster, 1, 1), Ok(125));
@@ -130,7 +133,7 @@ fn count_threshold_triggers_one_rotation() {
         Some(Reason::NotDue),
         "new version is unused"
     );
-    assert_eq!(cluster.state.rotations_due(INIT_TIME).count(), 0);
+    assert_eq!(cluster.state.rotations_due(Moment::start(INIT_TIME)).count(), 0);
     assert_eq!(cluster.state.key_version(&ID, 2).map(|row| row.cause), Some(RotationCause::Count));
     cluster.state.check().expect("consistent");
 }
@@ -142,7 +145,7 @@ fn key_due_by_time_and_count_rotates_once() {
     cluster.execute(KeyCommand::Update { namespace: ns(), name: orders(), change }).expect("changes");
     lease(&mut cluster, 1, 1_000).expect("lease block");
     assert_eq!(
-        cluster.state.rotations_due(Time::NEVER).map(|due| due.cause).collect::<Vec<_>>(),
+        cluster.state.rotations_due(Moment::start(Time::NEVER)).map(|due| due.cause).collect::<Vec<_>>(),
         [RotationCause::Count]
     );
 }
@@ -278,11 +281,11 @@ fn usage_and_due_rotations_survive_snapshot() {
     let loaded: State = read_snapshot(&mut snapshot_bytes(&cluster.state).as_slice()).expect("reads");
     loaded.check().expect("consistent");
     assert_eq!(loaded.usage(&ID, 1), cluster.state.usage(&ID, 1));
-    assert_eq!(loaded.rotations_due(INIT_TIME).count(), 1);
+    assert_eq!(loaded.rotations_due(Moment::start(INIT_TIME)).count(), 1);
     assert_eq!(loaded.usage_levels(), [(UsageLevel::Critical, 1)].into());
     let row = VersionUsage {
         granted: Usage { uses: 1_150, bytes: 0 },
-        since: INIT_TIME,
+        since: Moment::start(INIT_TIME),
         last_grant_time: INIT_TIME,
         blocks: 1,
     };
@@ -301,10 +304,17 @@ fn restore_treats_usage_limit_as_exhausted() {
         let command = lease_command(node.0, version, 1);
         cluster.propose(proposal(Principal::Node(node), command)).reply
     };
-    assert_eq!(cluster.state.rotations_due(INIT_TIME).count(), 0, "no rotation is due during quarantine");
+    assert_eq!(
+        cluster.state.rotations_due(Moment::start(INIT_TIME)).count(),
+        0,
+        "no rotation is due during quarantine"
+    );
     cluster.execute(NamespaceCommand::Release { name: ns() }).expect("releases");
     assert_eq!(refusal_reason(request_lease(&mut cluster, 1)), Some(Reason::UsageExhausted));
-    assert_eq!(cluster.state.rotations_due(INIT_TIME).map(|due| due.cause).collect::<Vec<_>>(), [RotationCause::Count]);
+    assert_eq!(
+        cluster.state.rotations_due(Moment::start(INIT_TIME)).map(|due| due.cause).collect::<Vec<_>>(),
+        [RotationCause::Count]
+    );
     let next = Command::Key(KeyCommand::AddVersion {
         namespace: ns(),
         name: orders(),
@@ -389,7 +399,12 @@ fn due_rotations_are_ordered_by_due_time() {
     }
     let due = |hours| {
         let now = INIT_TIME.after(Millis::from_hours(hours));
-        cluster.state.rotations_due(now).map(|due| due.name.as_str().to_owned()).collect::<Vec<_>>().concat()
+        cluster
+            .state
+            .rotations_due(Moment::start(now))
+            .map(|due| due.name.as_str().to_owned())
+            .collect::<Vec<_>>()
+            .concat()
     };
     assert_eq!((due(0), due(2), due(5), due(9)), (String::new(), "bc".into(), "bcda".into(), "bcdae".into()));
 }

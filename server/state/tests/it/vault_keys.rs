@@ -5,7 +5,7 @@ use kms::vault::VaultSettings;
 use kms::{Algorithm, ImportedMaterial, KeyChange, KeySettings, Origin, RotationCause, WrappedMaterial};
 use state::rows::{MountKind, MountSettings};
 use state::{KeyCommand, MountCommand, NamespaceCommand, NamespaceSettings, Reply, read_snapshot};
-use types::{KeyId, Millis, NodeId, Principal, Reason, Refusal, Time};
+use types::{KeyId, Millis, Moment, NodeId, Principal, Reason, Refusal, Time};
 
 use crate::common::{Cluster, INIT_TIME, default_ns, key, ns, proposal, refusal_reason, root, snapshot_bytes};
 use crate::detection::{detail, record};
@@ -160,14 +160,14 @@ fn a_paused_key_rotates_only_after_it_is_resumed() {
         cause,
         material: WrappedMaterial::symmetric(vec![1; 113]),
     };
-    assert_eq!(cluster.state.rotations_due(INIT_TIME).count(), 0);
+    assert_eq!(cluster.state.rotations_due(Moment::start(INIT_TIME)).count(), 0);
     let tick = || proposal(Principal::Node(NodeId(1)), rotate(RotationCause::Schedule).into());
     assert_eq!(refusal_reason(cluster.propose(tick()).reply), Some(Reason::NotDue));
     assert_eq!(refusal_reason(cluster.execute(rotate(RotationCause::Operator))), Some(Reason::PreconditionFailed));
 
     let change = KeyChange { rotation_paused: Some(false), ..KeyChange::default() };
     cluster.execute(KeyCommand::Update { namespace: default_ns(), name: key("a"), change }).expect("resumes");
-    assert_eq!(cluster.state.rotations_due(INIT_TIME).count(), 1);
+    assert_eq!(cluster.state.rotations_due(Moment::start(INIT_TIME)).count(), 1);
     assert_eq!(cluster.propose(tick()).reply, Ok(Reply::Version(4)));
 }
 

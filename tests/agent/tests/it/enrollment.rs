@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use agent::{AgentError, Config};
-use agent_tests::{Cluster, eventually, own_uid, soon};
+use agent::{AgentError, Config, HealthStatus};
+use agent_tests::{Cluster, eventually, now, own_uid, soon};
 use chancery_client::Credentials;
 use proto::rpc::RpcChannel as _;
 use proto::workload::{X509svid, X509svidRequest};
@@ -138,34 +138,106 @@ async fn agent_is_unhealthy_while_it_cannot_list_pods() {
     agent.stop().await;
 }
 
+/// Waits until the agent reports `expected`.
+async fn wait_for_health(dir: &Path, expected: HealthStatus) {
+    let socket = dir.join("agent.sock");
+    eventually("the health changes", || async { (agent::check_health(&socket).await.ok()? == expected).then_some(()) })
+        .await;
+}
+
+/// Waits until a call for the X.509-SVID fails with a message that names the clocks.
+async fn wait_until_withheld(dir: &Path) {
+    let client = channel(&dir.join("agent.sock")).await;
+    eventually("the agent withholds the SVID", || async {
+        let mut request = Request::new(X509svidRequest {});
+        request.metadata_mut().insert("workload.spiffe.io", "true".parse().expect("valid header value"));
+        let status = match client.clone().server_streaming(request).await {
+            Ok(stream) => stream.into_inner().message().await.err()?,
+            Err(status) => status,
+        };
+        status.message().contains("clock").then_some(())
+    })
+    .await;
+}
+
+async fn fetch_jwt(dir: &Path) -> String {
+    let tokens = chancery_client::workload::fetch_jwt(&dir.join("agent.sock"), &["db".to_owned()], None).await;
+    tokens.expect("fetches").remove(0).token
+}
+
 #[tokio::test]
-async fn svids_follow_the_cluster_time_and_health_reports_the_difference() {
+async fn wrong_cluster_clocks_displace_no_good_svid() {
     let node = node().await;
-    let dir = tempfile::tempdir().expect("create temp dir");
-    let agent = start(dir.path(), Some(node.token()));
-    let socket = dir.path().join("agent.sock");
-    for (days, health) in [
-        (200, agent::HealthStatus::ClockSkewed),
-        (-200, agent::HealthStatus::ClockSkewed),
-        (0, agent::HealthStatus::Healthy),
-    ] {
+    let temp = tempfile::tempdir().expect("create temp dir");
+    let dir = temp.path();
+    let agent = start(dir, Some(node.token()));
+    let svid = agent.wait_for_svid(dir).await.x509_svid;
+    let token = fetch_jwt(dir).await;
+
+    node.cluster.set_days_ahead(-200);
+    wait_for_health(dir, HealthStatus::ClockSkewed).await;
+    eventually("the agent asks for another SVID", || async { (node.cluster.issued().len() > 2).then_some(()) }).await;
+    assert_eq!((agent.wait_for_svid(dir).await.x509_svid, fetch_jwt(dir).await), (svid, token.clone()));
+
+    node.cluster.set_days_ahead(200);
+    wait_until_withheld(dir).await;
+    assert_ne!(fetch_jwt(dir).await, token, "the token has expired by the cluster's time");
+    let validated = chancery_client::workload::validate_jwt(&dir.join("agent.sock"), "db", &token).await;
+    assert!(validated.is_err_and(|error| error.to_string().contains("this host's clock shows")));
+
+    node.cluster.set_days_ahead(0);
+    wait_for_health(dir, HealthStatus::Healthy).await;
+    assert!(ca::keys::validity(&agent.wait_for_svid(dir).await.x509_svid).expect("parses").contains(&now()));
+    ca::jwt::verify(&fetch_jwt(dir).await, "db", &[&node.cluster.bundle()], now()).expect("is valid");
+    assert!(node.cluster.issued().len() < 12, "{:?}", node.cluster.issued());
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn agent_without_a_good_svid_serves_an_early_one_but_no_expired_one() {
+    for days in [200, -200] {
+        let node = node().await;
+        let temp = tempfile::tempdir().expect("create temp dir");
+        let dir = temp.path();
         node.cluster.set_days_ahead(days);
-        eventually("the SVID is valid at the cluster's time", || async {
-            let validity = ca::keys::validity(&agent.wait_for_svid(dir.path()).await.x509_svid).expect("parses");
-            validity.contains(&node.cluster.now()).then_some(())
+        let agent = start(dir, Some(node.token()));
+        wait_for_health(dir, HealthStatus::ClockSkewed).await;
+        if days > 0 {
+            assert!(ca::keys::validity(&agent.wait_for_svid(dir).await.x509_svid).expect("parses").start > now());
+        } else {
+            wait_until_withheld(dir).await;
+        }
+        node.cluster.set_days_ahead(0);
+        eventually("the SVID is valid", || async {
+            let validity = ca::keys::validity(&agent.wait_for_svid(dir).await.x509_svid).expect("parses");
+            validity.contains(&now()).then_some(())
         })
         .await;
-        let audience = ["db".to_owned()];
-        let tokens = chancery_client::workload::fetch_jwt(&socket, &audience, None).await.expect("fetches");
-        ca::jwt::verify(&tokens[0].token, "db", &[&node.cluster.bundle()], node.cluster.now()).expect("is valid");
-        let validated = chancery_client::workload::validate_jwt(&socket, "db", &tokens[0].token).await;
-        let is_blamed = validated.map_err(|error| error.to_string().contains("this host's clock shows")).err();
-        assert_eq!(is_blamed, (days < 0).then_some(true), "a token should expire by the later clock");
-        eventually("the health check compares the clocks", || async {
-            (agent::check_health(&socket).await.ok()? == health).then_some(())
-        })
-        .await;
+        agent.stop().await;
     }
+}
+
+#[tokio::test]
+async fn enrollment_that_expires_under_wrong_clocks_costs_no_cached_svid() {
+    let node = node().await;
+    let temp = tempfile::tempdir().expect("create temp dir");
+    let dir = temp.path();
+    let agent = start(dir, Some(node.token()));
+    let svid = agent.wait_for_svid(dir).await.x509_svid;
+    agent.stop().await;
+
+    node.cluster.set_days_ahead(400);
+    node.controls.lock().are_agents_expired = true;
+    let agent = start(dir, None);
+    wait_for_health(dir, HealthStatus::ClockSkewed).await;
+    wait_until_withheld(dir).await;
+    agent.stop().await;
+
+    node.cluster.set_days_ahead(0);
+    node.controls.lock().are_agents_expired = false;
+    let agent = start(dir, None);
+    wait_for_health(dir, HealthStatus::Healthy).await;
+    assert_eq!(agent.wait_for_svid(dir).await.x509_svid, svid);
     agent.stop().await;
 }
 

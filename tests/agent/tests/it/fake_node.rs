@@ -63,6 +63,8 @@ pub(crate) struct Controls {
     pub(crate) next_refusal: Option<&'static str>,
     /// The client's address for each accepted connection.
     pub(crate) sources: Vec<IpAddr>,
+    /// Whether the node says that every agent's enrollment has expired.
+    pub(crate) are_agents_expired: bool,
     has_crashed: bool,
 }
 
@@ -169,6 +171,13 @@ impl Node {
 
     fn caller<T>(&self, request: &Request<T>) -> Result<SpkiHash, Status> {
         let key = *request.extensions().get::<SpkiHash>().expect("TLS should require a client certificate");
+        if self.controls.lock().are_agents_expired {
+            use tonic_types::{ErrorDetails, StatusExt};
+            let cause = types::Cause::AgentExpired(self.cluster.now()).to_string();
+            let metadata = [(types::Cause::METADATA_KEY.to_owned(), cause)];
+            let details = ErrorDetails::with_error_info("CREDENTIAL_REJECTED", "chancery", metadata);
+            return Err(Status::with_error_details(tonic::Code::Unauthenticated, "expired", details));
+        }
         let is_enrolled = self.enrolled.lock().contains(&key);
         if is_enrolled { Ok(key) } else { Err(refusal("CREDENTIAL_REJECTED")) }
     }
@@ -222,7 +231,7 @@ fn wire_entry(name: &str, entry: &ca::Entry) -> ca_wire::Entry {
         spiffe_id: spec.spiffe_id.to_string(),
         selectors: spec.selectors.iter().map(ToString::to_string).collect(),
         hint: spec.hint.clone(),
-        create_time: timestamp(entry.created()),
+        create_time: timestamp(entry.created().wall),
         ..ca_wire::Entry::default()
     }
 }

@@ -31,7 +31,6 @@ fn mutations_support_request_id_and_dry_run() {
         SealService.Unseal request_id validate_only
         SealService.Seal validate_only
         SealService.RecoverOperator validate_only
-        SealService.RecoverTime validate_only
     "#]]
     .assert_eq(&conventions::missing_mutation_fields().unwrap());
 }

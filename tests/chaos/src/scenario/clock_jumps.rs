@@ -1,16 +1,17 @@
 //! Makes clocks jump on running nodes: first on the leader, then on a majority, then back to the correct time.
 //!
-//! A node whose clock alone is wrong must step aside. The majority's clocks must not move cluster time, date an SVID,
-//! or destroy or rotate a key. Once the clocks are correct, every node must serve again without an admin.
+//! A node whose clock alone is wrong must step aside. The cluster must follow the majority's clocks in both
+//! directions, but destroy nothing. Once the clocks are correct, every node must serve again without an admin.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use launcher::{now, status, wait_for, wait_until};
+use launcher::{now, status, wait_until};
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
 use transport::https::{self, GetRequest, HttpsError};
+use types::Time;
 use types::limits::CLOCK_SKEW_MAX;
 
 use crate::BoxError;
@@ -21,13 +22,12 @@ use crate::workload::versions;
 
 use super::clocks::NodeClocks;
 use super::harness::Harness;
-use super::scheduled_rotation::ScheduledKey;
 
-/// Clock jumps in seconds: ahead, behind, and far in both directions.
-const JUMPS_SECS: [i64; 4] = [3_660, -3_600, 172_800, -172_800];
+/// Clock jumps in seconds. None goes back to the day before the build, when a clock has no vote.
+const JUMPS_SECS: [i64; 4] = [3_660, -3_600, 172_800, -43_200];
 /// Time that the majority's clocks stay wrong. The leader checks for due work several times in this period.
 const SKEW_DURATION: Duration = Duration::from_secs(2);
-/// Delay for scheduled actions that must not become due during this scenario.
+/// The rotation period and the waiting period of the pending keys. Each jump is at least as long.
 const HOUR: Duration = Duration::from_secs(3_600);
 const PLAINTEXT: &[u8] = b"attack at dawn";
 
@@ -38,14 +38,13 @@ pub(super) async fn run(
 ) -> Result<(), BoxError> {
     let clients = harness.cluster.clients.clone();
     let nodes = clients.per_node.len();
-    let schedule = ScheduledKey::create(&clients, "jumping").await?;
     let pending_keys = PendingKeys::create(&clients).await?;
     for offset_secs in JUMPS_SECS {
         let leader = harness.cluster.leader().await?;
         let from = Instant::now();
-        clocks.set(leader, offset_secs)?;
         // A single node is its own majority.
         if nodes > 1 {
+            clocks.set(leader, offset_secs)?;
             wait_until("the leader to step aside", async || {
                 let is_refusing = harness.probes.is_refusing(leader, "NODE_NOT_READY");
                 is_refusing && clients.leader().await.is_some_and(|new| new != leader)
@@ -54,48 +53,44 @@ pub(super) async fn run(
             harness.wait_for_writes(20).await?;
         }
         let majority_from = Instant::now();
-        for next in 1..=nodes / 2 {
-            clocks.set((leader + next) % nodes, offset_secs)?;
+        harness.probes.allow_clock_offset(offset_secs);
+        let majority: Vec<usize> = (0..=nodes / 2).map(|next| (leader + next) % nodes).collect();
+        for node in &majority {
+            clocks.set(*node, offset_secs)?;
         }
-        wait_until("the status to show the majority's clocks", async || {
-            status(&clients.all).await.is_some_and(|status| status.warnings.iter().any(|text| text.contains("clocks")))
-        })
-        .await?;
-        // Keys must work on every node. If the clocks are behind, no node signs.
+        wait_for_wall_time(&clients, offset_secs).await?;
+        // Keys must work on these nodes. If the clocks are behind, most wait for their new roots to propagate.
         let since = Instant::now();
-        for node in 0..nodes {
+        for node in majority {
             harness.probes.wait_for_success(node, &[ProbeKind::Decrypt], since).await?;
         }
         sleep_for(SKEW_DURATION).await;
         harness.wait_for_writes(20).await?;
-        check_cluster_time(&clients, report).await?;
         for node in 0..nodes {
             clocks.set(node, 0)?;
         }
-        wait_until("the status to show correct clocks", async || {
-            status(&clients.all).await.is_some_and(|status| !status.warnings.iter().any(|text| text.contains("clocks")))
-        })
-        .await?;
+        // Either the jump or its correction is forward.
+        harness.schedule.forward_jumps += 1;
+        wait_for_wall_time(&clients, 0).await?;
         for node in 0..nodes {
             harness.wait_recovered(node, if node == leader { from } else { majority_from }).await?;
         }
+        harness.probes.allow_clock_offset(0);
     }
     report.record("clock jumps", format!("one node, then {} of {nodes}, by {JUMPS_SECS:?} s, and back", nodes / 2 + 1));
-    schedule.wait_for_rotation(&clients).await?;
-    schedule.check(&clients, report).await?;
+    harness.schedule.wait_for_rotation(&clients).await?;
     pending_keys.check(&clients, report).await?;
     check_node_certificates(&clients, report).await
 }
 
-/// Checks that cluster time has not followed the wrong clocks.
-async fn check_cluster_time(clients: &ClusterClients, report: &mut ScenarioReport) -> Result<(), BoxError> {
-    let status = wait_for("the status", async || status(&clients.all).await).await?;
-    let time = timestamp_to_time(status.cluster_time.as_ref());
-    let now = now();
-    if time.since(now).max(now.since(time)) > CLOCK_SKEW_MAX {
-        report.fail(format!("cluster time is {time} at {now}"));
-    }
-    Ok(())
+/// Waits until wall time has followed the clocks that are wrong by `offset_secs`.
+async fn wait_for_wall_time(clients: &ClusterClients, offset_secs: i64) -> Result<(), BoxError> {
+    wait_until(&format!("wall time to be {offset_secs:+} s from true time"), async || {
+        let Some(status) = status(&clients.all).await else { return false };
+        let expected = Time(now().0.saturating_add_signed(offset_secs * 1_000));
+        timestamp_to_time(status.cluster_time.as_ref()).0.abs_diff(expected.0) <= CLOCK_SKEW_MAX.0
+    })
+    .await
 }
 
 /// Checks that each node presents a TLS certificate under the API root that passes validation, including its dates.
@@ -158,11 +153,11 @@ impl PendingKeys {
         Ok(Self { rotating_key, destroyed_key, ciphertext })
     }
 
-    /// Checks that the clock jumps triggered neither the rotation nor the destruction.
+    /// Checks that the clock jumps did not trigger the destruction, and that each caused at most one rotation.
     async fn check(self, clients: &ClusterClients, report: &mut ScenarioReport) -> Result<(), BoxError> {
         let key_versions = versions(&clients.all, &self.rotating_key).await?;
-        if key_versions.len() != 1 {
-            report.fail(format!("key with an hourly rotation period was rotated early: versions {key_versions:?}"));
+        if key_versions.len() > 1 + JUMPS_SECS.len() {
+            report.fail(format!("key with an hourly rotation period was rotated too often: versions {key_versions:?}"));
         }
         if let Err(error) = self.restore_and_decrypt(clients).await {
             report.fail(format!("cannot restore a key that is not due for destruction for an hour: {error}"));

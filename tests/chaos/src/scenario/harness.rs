@@ -32,7 +32,7 @@ pub(super) struct Harness {
     pub(super) probes: Probes,
     pub(super) outages: Vec<Outage>,
     workload: Workload,
-    schedule: ScheduledKey,
+    pub(super) schedule: ScheduledKey,
     gaps: Vec<Duration>,
     /// One client for each node, which tries that node first. A single client would wait on a paused node before it
     /// failed over.

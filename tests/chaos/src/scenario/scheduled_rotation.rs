@@ -18,6 +18,8 @@ const ROTATION_PERIOD: Duration = Duration::from_secs(2);
 pub(super) struct ScheduledKey {
     id: &'static str,
     created_at: Instant,
+    /// How often most clocks have jumped forward. Each jump makes one rotation due.
+    pub(super) forward_jumps: u64,
 }
 
 impl ScheduledKey {
@@ -38,7 +40,7 @@ impl ScheduledKey {
             ..Default::default()
         };
         clients.all.keys().create(request).await?;
-        Ok(Self { id, created_at: Instant::now() })
+        Ok(Self { id, created_at: Instant::now(), forward_jumps: 0 })
     }
 
     fn key_name(&self) -> String {
@@ -75,7 +77,7 @@ impl ScheduledKey {
             }
         }
         versions.sort_by_key(|version| version.version);
-        let due = self.created_at.elapsed().as_secs() / ROTATION_PERIOD.as_secs();
+        let due = self.created_at.elapsed().as_secs() / ROTATION_PERIOD.as_secs() + self.forward_jumps;
         let rotations = u64::try_from(versions.len().saturating_sub(1))?;
         report.record(&format!("scheduled rotations of `{}`", self.id), format!("{rotations} of {due}"));
         if rotations > due + 1 {

@@ -1,5 +1,5 @@
 //! Every build must restore the backups in `tests/baseline`, verify their ciphertexts and audit files, and open the data
-//! directory of each release. See `docs/spec/compatibility.md`.
+//! directory of each release from 0.3.0 on. See `docs/spec/compatibility.md`.
 
 use std::fs::{DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -114,7 +114,7 @@ async fn backups_restore_and_released_data_directories_open() {
             continue;
         }
         check_backup(Baseline::copy(&entry.path())).await;
-        if name.starts_with("release-") {
+        if name.starts_with("release-") && name != "release-0.2.0" {
             check_data_directory(Baseline::copy(&entry.path())).await;
         }
     }
@@ -135,7 +135,7 @@ async fn check_backup(mut baseline: Baseline) {
     let keys = format!("--backup-key backup-identity.txt --cluster-key {}", baseline.read("cluster-key.txt"));
     baseline.run(&format!("backup verify backup.chybackup {keys}"));
     let node = format!("--data-dir node-1 --seal file {}", baseline.node.listen_flags().join(" "));
-    baseline.run(&format!("backup restore --backup backup.chybackup {keys} {node} --trust-clock"));
+    baseline.run(&format!("backup restore --backup backup.chybackup {keys} {node}"));
     baseline.start().await;
     baseline.run("namespace release default");
     baseline.assert_intact();

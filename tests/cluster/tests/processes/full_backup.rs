@@ -33,15 +33,30 @@ const EMPTY_TABLES: &[u8] = &[
 
 /// The recorded fields that must still exist after a restore, but may have another value.
 const CHANGING_FIELDS: &[&str] = &[
-    "etag",                 // It includes the generation.
-    "revision",             // It includes the generation.
-    "scheduledDestroyTime", // A restore starts every waiting period again.
-    "idleStartTime",        // Uses after the backup are unknown, so the idle period starts again.
-    "idleEndTime",          // It follows the clock.
-    "chainEndTime",         // It follows the active authority, which a restore replaces.
-    "versionCount",         // A restore rotates the keys that have a usage limit.
-    "memoryBytes",          // It is an estimate, and counts those versions.
+    "etag",          // It includes the generation.
+    "revision",      // It includes the generation.
+    "idleStartTime", // Uses after the backup are unknown, so the idle period starts again.
+    "idleEndTime",   // It follows the clock.
+    "chainEndTime",  // It follows the active authority, which a restore replaces.
+    "versionCount",  // A restore rotates the keys that have a usage limit.
+    "memoryBytes",   // It is an estimate, and counts those versions.
 ];
+
+/// The recorded dates that a restore may postpone, and by how many seconds. Each is named by the start and the end of its
+/// path. All others, such as the expiries of credentials and rotations, must stay the same.
+const POSTPONED_FIELDS: &[(&str, &str, i64)] = &[
+    // A restore starts every waiting period again. A namespace gets the default of 30 days.
+    ("/v1/namespaces.", "scheduledDestroyTime", 30 * 86_400),
+    ("", "scheduledDestroyTime", DOWNTIME_SECONDS_MAX),
+    // Downtime does not count toward a restriction.
+    ("", "suspensionEndTime", DOWNTIME_SECONDS_MAX),
+    ("", "endTime", DOWNTIME_SECONDS_MAX),
+    ("/v1/responses.", "expireTime", DOWNTIME_SECONDS_MAX),
+    ("/v1/namespaces/default/revocations.", "expireTime", DOWNTIME_SECONDS_MAX),
+];
+
+/// The recording and the restore together take less than this.
+const DOWNTIME_SECONDS_MAX: i64 = 600;
 
 #[test]
 fn backup_has_rows_in_every_table() {
@@ -143,8 +158,11 @@ fn compare(path: &str, recorded: &Value, actual: &Value, differences: &mut Vec<S
         (Value::Object(fields), Value::Object(_)) => {
             for (name, field) in fields {
                 let actual_field = &actual[name];
-                if actual_field.is_null() || !CHANGING_FIELDS.contains(&name.as_str()) {
-                    compare(&format!("{path}.{name}"), field, actual_field, differences);
+                let path = format!("{path}.{name}");
+                let is_expected_change =
+                    CHANGING_FIELDS.contains(&name.as_str()) || is_postponed(&path, field, actual_field);
+                if actual_field.is_null() || !is_expected_change {
+                    compare(&path, field, actual_field, differences);
                 }
             }
         }
@@ -156,6 +174,13 @@ fn compare(path: &str, recorded: &Value, actual: &Value, differences: &mut Vec<S
         _ if recorded == actual => {}
         _ => differences.push(format!("{path}: recorded {recorded}, but got {actual}")),
     }
+}
+
+fn is_postponed(path: &str, recorded: &Value, actual: &Value) -> bool {
+    let seconds = |date: &Value| Some(date.as_str()?.parse::<prost_types::Timestamp>().ok()?.seconds);
+    let delay = seconds(actual).zip(seconds(recorded)).map(|(actual, recorded)| actual - recorded);
+    let mut rules = POSTPONED_FIELDS.iter().filter(|(start, end, _)| path.starts_with(start) && path.ends_with(end));
+    delay.is_some_and(|delay| rules.any(|(.., delay_max)| (0..*delay_max).contains(&delay)))
 }
 
 /// Sends a call in the format of `calls.json` to the HTTP API, and returns the status and the response.

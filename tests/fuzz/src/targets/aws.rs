@@ -68,7 +68,7 @@ pub(super) const SESSION: Target = Target::new("aws-session", session, || {
         key_hash: Some([2; 32]),
         namespace: NamespaceName::default_namespace(),
         created: Revision(7),
-        expires: NOW,
+        expires: types::Moment::default().until(NOW),
     });
     sessions.iter().flat_map(|session| [codec::encode(session), entry::encode_session(session).into_bytes()]).collect()
 });

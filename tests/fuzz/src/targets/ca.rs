@@ -8,7 +8,7 @@ use ::ca::{
     RequestedKey, Selector, Serial, Step, SvidSigningRequest, TemplateValues, certificate_request, generate_authority,
     self_signed, verify_peer,
 };
-use ::types::{Millis, NamespaceName, NodeId, Revision, Time, TrustDomain};
+use ::types::{Millis, Moment, NamespaceName, NodeId, Revision, Time, TrustDomain};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
@@ -113,13 +113,13 @@ pub(super) fn ca_fixture() -> &'static CaFixture {
         let serial = |byte| Serial::from_random([byte; 32]);
         let certificate = generate_authority(NodeId(1), &domain, &key, serial(1), NOW).unwrap().into_der();
         let mut authority = Authority::generated(NodeId(1), certificate, jwt_point(), &domain, NOW).unwrap();
-        authority.advance(Step::Publish, NOW, 1).unwrap();
-        authority.advance(Step::Activate, NOW, 1).unwrap();
+        authority.advance(Step::Publish, Moment::start(NOW), 1).unwrap();
+        authority.advance(Step::Activate, Moment::start(NOW), 1).unwrap();
         let grant =
             NamespaceGrant { trust_domain: &domain, namespace: &namespace, path_prefixes: &[], dns_suffixes: &[] };
         let id = domain.workload("/ns/pay/api").unwrap();
         let spec = EntrySpec::new(&id, Parent::AnyAgent, [Selector::UnixUid(1000).into()]);
-        let entry = Entry::new(spec, grant, NOW, Revision(1)).unwrap();
+        let entry = Entry::new(spec, grant, Moment::start(NOW), Revision(1)).unwrap();
         let requested = RequestedKey::from_csr(&certificate_request(&key).unwrap()).unwrap();
         let identity = entry.identity(&TemplateValues::default()).unwrap();
         let order = SvidSigningRequest {
@@ -233,7 +233,9 @@ fn registration(input: &[u8]) {
     let grant = NamespaceGrant { trust_domain: &domain, namespace: &namespace, path_prefixes: &[], dns_suffixes: &[] };
     for (selector, values) in [("unix:uid:1", vec![]), ("unix:path:/{a}", vec![("a".to_owned(), "x.y".to_owned())])] {
         let spec = EntrySpec::parse(&domain, text, Parent::AnyAgent, &[selector.to_owned()], &[]);
-        let Ok(entry) = spec.and_then(|spec| Entry::new(spec, grant, NOW, Revision(1))) else { continue };
+        let Ok(entry) = spec.and_then(|spec| Entry::new(spec, grant, Moment::start(NOW), Revision(1))) else {
+            continue;
+        };
         // Invariant 13: the SPIFFE ID stays in the registration entry's namespace, whatever values the template
         // variables have.
         if let Ok(identity) = entry.identity(&TemplateValues::new(values.into_iter().collect()).unwrap()) {

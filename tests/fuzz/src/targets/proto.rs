@@ -37,8 +37,8 @@ messages! {
     ca: CreateEntryRequest UpdateEntryRequest DeleteEntryRequest GetEntryRequest ListEntriesRequest RedeemTokenRequest ListAgentsRequest
         RevokeAgentRequest WatchRequest WatchResponse AckBundleRequest IssueX509SvidRequest IssueX509SvidResponse GetBundleRequest;
     cluster: InitRequest GetStatusRequest ClusterStatus CreateJoinTokenRequest ListJoinTokensRequest RevokeJoinTokenRequest RedeemNodeTokenRequest RedeemNodeTokenResponse SetLeaseRequest
-        ResetTimeRequest TrustDocument TrustStatement TransferLeaderRequest DrainNodeRequest RemoveNodeRequest PromoteNodeRequest UpgradeRequest
-        UnsealRequest SealRequest AddSealRequest DeleteSealRequest RotateRootKeyRequest RecoverOperatorRequest RecoverTimeRequest SetPeerUnsealRequest ApproveUnsealRequest
+        TrustDocument TrustStatement TransferLeaderRequest DrainNodeRequest RemoveNodeRequest PromoteNodeRequest UpgradeRequest
+        UnsealRequest SealRequest AddSealRequest DeleteSealRequest RotateRootKeyRequest RecoverOperatorRequest SetPeerUnsealRequest ApproveUnsealRequest
         CreateNamespaceRequest UpdateNamespaceRequest ReleaseNamespaceRequest CreateBackupRequest EnrollOperatorRequest RevokeOperatorRequest
         GrantRoleRequest RevokeRoleRequest ListBindingsRequest;
     audit: ListRecordsRequest TailRequest SearchRequest Record GetHeadsRequest GetInclusionProofRequest InclusionProof
@@ -62,7 +62,7 @@ messages! {
         DeleteRelationshipRequest ListRelationshipsRequest GetExternalAuthoritiesRequest SetExternalAuthoritiesRequest
         SyncExternalAuthoritiesRequest DeleteExternalAuthoritiesRequest;
     cluster: DeleteApprovalRequest GetApprovalRequest ListApprovalsRequest GetApprovalRulesRequest ListBackupsRequest ListOperatorsRequest
-        ConfirmTimeRequest WhoAmIRequest GetTrustDocumentRequest SealServiceGetStatusRequest CancelUnsealGrantRequest CancelRootKeyRotationRequest
+        WhoAmIRequest GetTrustDocumentRequest SealServiceGetStatusRequest CancelUnsealGrantRequest CancelRootKeyRotationRequest
         GetRootKeyRequest DestroyNamespaceRequest RestoreNamespaceRequest GetNamespaceRequest ListNamespacesRequest;
     member: ListMembersRequest FindAgentRequest ListMeshAgentsRequest FlushActivityRequest CommitAuditHeadRequest;
     member: ListAuditRangesRequest;

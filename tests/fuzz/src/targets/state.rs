@@ -68,14 +68,7 @@ fn initialized_state() -> State {
         version: ::state::VERSION_NEWEST,
     }));
     let mut state = State::new();
-    let proposal = Proposal {
-        actor: Principal::LocalAdmin,
-        at: INIT_TIME,
-        request: None,
-        preconditions: None,
-        command,
-        origin: ::state::RequestOrigin::default(),
-    };
+    let proposal = Proposal::new(Principal::LocalAdmin, INIT_TIME, command);
     state.apply(&Entry { index: 1, proposal }).reply.unwrap();
     state
 }
@@ -93,15 +86,9 @@ fn proposal(command: Command) -> Proposal {
         | Command::Usage(UsageCommand::Lease { .. })
         | Command::Usage(UsageCommand::Count { .. })
         | Command::Audit(_)
-        | Command::Cluster(ClusterCommand::SettleLease { .. } | ClusterCommand::FollowClocks) => {
-            return Proposal {
-                actor: Principal::Node(NodeId(1)),
-                at: INIT_TIME,
-                request: None,
-                preconditions: None,
-                command,
-                origin: ::state::RequestOrigin::default(),
-            };
+        | Command::Cluster(ClusterCommand::SettleLease { .. }) => {
+            let uptime = Some(::state::Uptime { process: 1, elapsed: Millis::from_secs(1) });
+            return Proposal { uptime, ..Proposal::new(Principal::Node(NodeId(1)), INIT_TIME, command) };
         }
         Command::Node(NodeCommand::RedeemToken { .. }) | Command::Agent(AgentCommand::RedeemToken { .. }) => {
             Principal::JoinToken
@@ -114,7 +101,7 @@ fn proposal(command: Command) -> Proposal {
         let digest = ::crypto::hash::sha256(format!("{command:?}").as_bytes());
         request.id.0[9..].copy_from_slice(&digest[..7]);
     }
-    Proposal { actor, at: INIT_TIME, request, preconditions, command, origin: ::state::RequestOrigin::default() }
+    Proposal { request, preconditions, ..Proposal::new(actor, INIT_TIME, command) }
 }
 
 /// Encodes a proposal after its two-byte length.
@@ -142,11 +129,7 @@ fn commands() -> Vec<Command> {
     let report = NodeReport {
         node: NodeId(1),
         clock: INIT_TIME.after(Millis::from_hours(2)),
-        steady: Some(::state::SteadyTime {
-            time: INIT_TIME.after(Millis::from_secs(1)),
-            epoch: Revision::NONE,
-            is_lower_bound: false,
-        }),
+        is_clock_unset: false,
         audit_size: 3,
         audit_root: [1; 32],
         api_address: "127.0.0.1:7443".to_owned(),
@@ -342,7 +325,6 @@ fn lifecycle_commands() -> Vec<Command> {
         }),
         Command::Namespace(NamespaceCommand::Restore { name: pay() }),
         Command::Namespace(NamespaceCommand::ExecuteDestruction { name: pay() }),
-        Command::Cluster(ClusterCommand::ConfirmTime { to: Time(1) }),
     ]
 }
 
@@ -379,8 +361,6 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
         Command::Cluster(ClusterCommand::RaiseVersion { version: 1 }),
         Command::Cluster(ClusterCommand::SetLease { duration: Millis::from_secs(10) }),
         Command::Cluster(ClusterCommand::SettleLease { revision: Revision(1) }),
-        Command::Cluster(ClusterCommand::FollowClocks),
-        Command::Cluster(ClusterCommand::ResetTime),
         Command::Cluster(ClusterCommand::SetLimits(state::ClusterLimits { agents: 200_000, ..Default::default() })),
         Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
             generation: Generation::FIRST,
@@ -390,7 +370,6 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
             quarantine: None,
             replayed_count: 0,
             audit_copies: Vec::new(),
-            trusted_clock: None,
             marker: None,
         })),
         Command::Namespace(NamespaceCommand::Release { name: namespace() }),

@@ -104,7 +104,7 @@ fn group_command(rng: &mut Rng, view: &State) -> GroupCommand {
 
 /// Only users and groups get these bindings, so they are independent of those that the model tracks.
 fn role_command(rng: &mut Rng, view: &State) -> RoleCommand {
-    if let Some(due) = view.bindings_due(view.time()).next() {
+    if let Some(due) = view.bindings_due().next() {
         return RoleCommand::Prune(due.clone());
     }
     let principal = if rng.chance(50) { any_user(rng) } else { Principal::Group(group(rng)) };
@@ -150,7 +150,7 @@ fn provider_command(rng: &mut Rng, view: &State) -> IdentityProviderCommand {
 }
 
 fn token_command(rng: &mut Rng, view: &State, clock: Time) -> AccessTokenCommand {
-    let active = view.listed_access_tokens(view.time(), None, usize::MAX).items;
+    let active = view.listed_access_tokens(view.now(), None, usize::MAX).items;
     let existing = active.get(rng.index(active.len())).map_or(TokenId([0; 16]), |(id, _)| **id);
     let (principal, origin) = match rng.below(8) {
         0 => return AccessTokenCommand::Logout { id: existing },
@@ -162,7 +162,7 @@ fn token_command(rng: &mut Rng, view: &State, clock: Time) -> AccessTokenCommand
     };
     let kind = if origin == TokenOrigin::IdToken { CredentialKind::Login } else { CredentialKind::Jwt };
     let authentication = Authentication { kind, authenticated_at: Some(clock), ..Authentication::default() };
-    let expires = clock.max(view.time()).after(Millis::from_hours(1));
+    let expires = view.now().at_most(Millis::from_hours(1));
     let token = TokenGrant { secret_hash: rng.bytes(), principal, authentication, origin, expires };
     AccessTokenCommand::Create { id: TokenId(rng.bytes()), token: Box::new(token) }
 }

@@ -6,8 +6,7 @@ use state::{
     AgentCommand, AliasCommand, AttestorCommand, AuthorityCommand, AuthorityStep, CertificateCommand, ClusterCommand,
     Command, DestructionDue, EntryCommand, FederationCommand, IdempotencyKey, JoinTokenCommand, KeyCommand,
     KeyTransfer, NamespaceCommand, NamespaceSettings, NewCluster, NodeCommand, NodeInfo, NodeReport, OperatorCommand,
-    PeerUnsealCommand, Proposal, RoleCommand, RootKeyCommand, SealProof, State, SteadyTime, SubjectCommand,
-    UsageCommand,
+    PeerUnsealCommand, Proposal, RoleCommand, RootKeyCommand, SealProof, State, SubjectCommand, Uptime, UsageCommand,
 };
 use types::{
     AgentName, AliasName, AttestorName, Binding, ClusterId, EntryName, GroupName, IdentityProviderName, KeyId, KeyName,
@@ -20,7 +19,7 @@ mod registrations;
 
 use crate::activity;
 use crate::audit_logs;
-use crate::certificates::{AUTHORITIES, TRUST_DOMAIN, expires_at, generated_at, jwt_public_key};
+use crate::certificates::{AUTHORITIES, START_TIME, TRUST_DOMAIN, expires_at, generated_at, jwt_public_key};
 use crate::data_subjects;
 use crate::pki;
 use crate::responses;
@@ -65,6 +64,7 @@ pub(crate) fn init_at(rng: &mut Rng, at: Time) -> Proposal {
     Proposal {
         actor: Principal::LocalAdmin,
         at,
+        uptime: None,
         request: None,
         preconditions: None,
         command: Command::Cluster(ClusterCommand::Init(NewCluster {
@@ -91,11 +91,18 @@ pub(crate) fn init_at(rng: &mut Rng, at: Time) -> Proposal {
 }
 
 /// Generates a proposal based on `view`, which may be a stale state.
+///
+/// Only reports carry the leader's uptime, so the model can read the time of any other entry from the state before it.
 pub(crate) fn next(world: &mut World, view: &State) -> Proposal {
-    // Occasionally put the leader's clock ahead, sometimes by more than the hour after which unseal grants and node
-    // reports expire.
-    let ahead = if world.rng.chance(5) { world.rng.below(6_000_000) } else { 0 };
-    let at = world.clock(1).after(Millis(ahead));
+    let proposal = new_or_repeated(world, view);
+    if !matches!(proposal.command, Command::Node(NodeCommand::Report(_))) {
+        return Proposal { uptime: None, ..proposal };
+    }
+    world.reported = world.now;
+    Proposal { uptime: Some(Uptime { process: world.leader, elapsed: world.now.since(START_TIME) }), ..proposal }
+}
+
+fn new_or_repeated(world: &mut World, view: &State) -> Proposal {
     if world.rng.chance(18)
         && let Some(retry) = repeat_proposal(world, view)
     {
@@ -121,7 +128,7 @@ pub(crate) fn next(world: &mut World, view: &State) -> Proposal {
     let validity = Millis::from_secs(rng.below(120));
     let preconditions =
         (needs_preconditions && rng.chance(98)).then(|| view.preconditions(&command, view.time().after(validity)));
-    Proposal { actor, at, request, preconditions, command, origin: state::RequestOrigin::default() }
+    Proposal { request, preconditions, ..Proposal::new(actor, world.clock(1), command) }
 }
 
 /// Repeats a recent proposal: unchanged, with new preconditions, or with the same request ID and a different body.
@@ -186,7 +193,7 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
         | Command::Audit(_)
         | Command::Certificate(CertificateCommand::RevokeDestroyed { .. } | CertificateCommand::Prune)
         | Command::Subject(SubjectCommand::CreateOnFirstUse { .. } | SubjectCommand::Prune { .. })
-        | Command::Cluster(ClusterCommand::SettleLease { .. } | ClusterCommand::FollowClocks)
+        | Command::Cluster(ClusterCommand::SettleLease { .. })
         | Command::Node(NodeCommand::SettleDeparture { .. })
         | Command::RootKey(RootKeyCommand::Stage { .. })
         | Command::RootKey(RootKeyCommand::Activate { .. })
@@ -200,9 +207,7 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
             Principal::Node(NodeId(1))
         }
         Command::Agent(AgentCommand::AckBundle { agent, .. }) => Principal::Agent(agent.clone()),
-        Command::Operator(OperatorCommand::Recover { .. }) | Command::Cluster(ClusterCommand::RecoverTime(_)) => {
-            Principal::Seal
-        }
+        Command::Operator(OperatorCommand::Recover { .. }) => Principal::Seal,
         // A join token can only be redeemed if an admin created it.
         Command::JoinToken(JoinTokenCommand::Create { .. }) if rng.chance(85) => {
             let bindings = view.bindings(None, usize::MAX).items;
@@ -216,18 +221,14 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
 
 fn command(world: &mut World, view: &State) -> Command {
     // The leader responds to a finding at once, while its evidence is recent.
-    if let Some(due) = view.responses_due(world.clock(1)).pop()
+    if let Some(due) = view.responses_due(view.now()).pop()
         && world.rng.chance(80)
     {
         return Command::Response(due);
     }
-    // Real nodes report every second, so keep cluster time close to their clocks.
-    let behind = world.clock(1).since(view.time()) > Millis::from_secs(30);
-    if behind && world.rng.chance(70) {
+    // Real nodes report every second, so the state's time must not fall far behind.
+    if world.now.since(world.reported) > Millis::from_secs(30) && world.rng.chance(70) {
         return report(world, view);
-    }
-    if view.clock_offset().is_some() && world.rng.chance(20) {
-        return time_command(&mut world.rng, view);
     }
     if view.staged_root().is_some() && world.rng.chance(40) {
         return root_key_command(world, view);
@@ -237,8 +238,7 @@ fn command(world: &mut World, view: &State) -> Command {
         return access::command(&mut world.rng, view, clock);
     }
     if world.rng.chance(5) {
-        let clock = world.clock(1);
-        return responses::command(&mut world.rng, view, clock);
+        return responses::command(&mut world.rng, view, view.time());
     }
     if world.rng.chance(5) {
         let namespace = namespace(&mut world.rng);
@@ -299,22 +299,10 @@ fn root_key_command(world: &mut World, view: &State) -> Command {
 
 fn settings_command(world: &mut World, view: &State) -> Command {
     let rng = &mut world.rng;
-    match rng.below(6) {
+    match rng.below(3) {
         0..=1 => Command::Cluster(ClusterCommand::SetLease { duration: Millis(4_000 + rng.below(90_000_000)) }),
-        2 => Command::Cluster(ClusterCommand::SettleLease { revision: view.settings().revision }),
-        _ => time_command(rng, view),
+        _ => Command::Cluster(ClusterCommand::SettleLease { revision: view.settings().revision }),
     }
-}
-
-fn time_command(rng: &mut Rng, view: &State) -> Command {
-    let jump_target = view.unconfirmed_clock_jump().map_or(Time::EPOCH, |jump| jump.to);
-    let to = view.clock_offset().map_or(jump_target, |offset| offset.wall_at(view.time()));
-    Command::Cluster(match rng.below(4) {
-        0 => ClusterCommand::ConfirmTime { to },
-        1 => ClusterCommand::FollowClocks,
-        2 => ClusterCommand::RecoverTime(seal_proof(NodeId(1))),
-        _ => ClusterCommand::ResetTime,
-    })
 }
 
 /// Returns the proof that the file seal of `node` was presented.
@@ -327,9 +315,7 @@ fn report(world: &mut World, view: &State) -> Command {
     let unknown_node = nodes.is_empty() || world.rng.chance(4);
     let node = if unknown_node { NodeId(9) } else { *world.rng.pick(&nodes) };
     let clock = world.clock(node.0);
-    // The scenario `years` has real steady clocks. Here, one shows true time, and its epoch may be stale.
-    let steady =
-        world.rng.chance(50).then(|| SteadyTime { time: world.now, epoch: view.time_epoch(), is_lower_bound: false });
+    let is_clock_unset = world.rng.chance(3);
     let (known_size, known_root) = world.audit_heads.get(&node.0).copied().unwrap_or_default();
     let rng = &mut world.rng;
     // Occasionally report a truncated or forked audit log.
@@ -349,7 +335,7 @@ fn report(world: &mut World, view: &State) -> Command {
     Command::Node(NodeCommand::Report(NodeReport {
         node,
         clock,
-        steady,
+        is_clock_unset,
         audit_size,
         audit_root,
         api_address,
@@ -360,7 +346,7 @@ fn report(world: &mut World, view: &State) -> Command {
 }
 
 fn key_command(world: &mut World, view: &State) -> Command {
-    let due = view.rotations_due(view.time()).next();
+    let due = view.rotations_due(view.now()).next();
     let due = due.map(|due| (due.namespace.clone(), due.name.clone(), due.key.last_version, due.cause));
     let rng = &mut world.rng;
     let mut material = WrappedMaterial::symmetric(rng.bytes::<48>().to_vec());
@@ -395,7 +381,7 @@ fn key_command(world: &mut World, view: &State) -> Command {
         return count;
     }
     if rng.chance(25)
-        && let Some(due) = view.destructions_due(view.time()).next()
+        && let Some(due) = view.destructions_due(view.now()).next()
     {
         return execute_destruction_command(due);
     }
@@ -529,9 +515,6 @@ fn destruction_command(rng: &mut Rng, namespace: NamespaceName, name: KeyName) -
 /// Generates the next command that moves a key toward activation, destruction or restore. Purely random commands rarely
 /// get that far.
 fn next_lifecycle_command(rng: &mut Rng, view: &State) -> Option<Command> {
-    if let Some(jump) = view.unconfirmed_clock_jump().filter(|_| rng.chance(30)) {
-        return Some(Command::Cluster(ClusterCommand::ConfirmTime { to: jump.to }));
-    }
     let key_count = view.all_keys().count();
     let ((namespace, name), key) = view.all_keys().nth(rng.index(key_count))?;
     let namespace = namespace.clone();
@@ -664,7 +647,7 @@ fn principal_command(world: &mut World, view: &State) -> Command {
 }
 
 fn authority_command(world: &mut World, view: &State) -> Command {
-    let now: Time = view.time();
+    let now = view.now();
     let due = view.authority_steps_due(now).first().copied();
     let rng = &mut world.rng;
     let authorities: Vec<SpkiHash> = view.authorities().map(|authority| authority.key).collect();

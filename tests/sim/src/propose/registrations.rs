@@ -41,7 +41,7 @@ pub(super) fn entry_command(rng: &mut Rng, view: &State) -> Command {
     if rng.chance(15) {
         return trust_command(rng, view);
     }
-    let due = view.entries_due(view.time()).next();
+    let due = view.entries_due(view.now()).next();
     if let Some((namespace, name)) = due.filter(|_| rng.chance(50)) {
         return Command::Entry(EntryCommand::Prune { namespace: namespace.clone(), name: name.clone() });
     }
@@ -172,7 +172,7 @@ pub(super) fn join_command(world: &mut World, view: &State) -> Command {
             Command::Node(NodeCommand::RedeemToken { token: id, secret_hash, info, learner: rng.chance(40) })
         }
         6..=7 => Command::Agent(AgentCommand::RedeemToken { token: id, secret_hash, spki, expires }),
-        8 => match view.agents_due(view.time()).next() {
+        8 => match view.agents_due(view.now()).next() {
             Some((name, _)) => Command::Agent(AgentCommand::Prune { name: name.clone() }),
             None if rng.chance(20) => Command::Agent(AgentCommand::Prune { name: agent(rng) }),
             None if rng.chance(30) => Command::Agent(AgentCommand::Revoke { name: agent(rng), ban: false }),

@@ -252,7 +252,6 @@ impl Scenario {
             quarantine: None,
             replayed_count: 0,
             audit_copies: Vec::new(),
-            trusted_clock: None,
             marker: None,
         };
         apply(&mut state, requests::by(Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into()))?;

@@ -1,7 +1,7 @@
 //! Generates the requests of the scenario: new keys, versions, data subjects and issuers, and revocations.
 
 use kms::{Algorithm, KeySettings, RotationCause, WrappedMaterial};
-use state::{Command, KeyCommand, Proposal, RequestOrigin, State, SubjectCommand};
+use state::{Command, KeyCommand, Proposal, State, SubjectCommand};
 use types::{KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal};
 
 use crate::certificates::START_TIME;
@@ -34,7 +34,7 @@ pub(super) fn by_leader(command: Command) -> Proposal {
 }
 
 pub(super) fn by(actor: Principal, command: Command) -> Proposal {
-    Proposal { actor, at: START_TIME, request: None, preconditions: None, command, origin: RequestOrigin::default() }
+    Proposal::new(actor, START_TIME, command)
 }
 
 fn key_command(rng: &mut Rng, state: &State, namespace: NamespaceName) -> KeyCommand {

@@ -2,10 +2,7 @@
 
 use ca::{RevocationTarget, Serial};
 use kms::{Algorithm, KeySettings, WrappedMaterial};
-use state::limits::{
-    APPROVAL_TTL, CLOCK_JUMP_MAX, CREDENTIAL_EXPIRY_WARNING, ENROLLMENT_TTL_MAX, JOIN_TOKEN_TTL_DEFAULT, SVID_TTL_MAX,
-    WAITING_PERIOD_DEFAULT,
-};
+use state::limits::{CREDENTIAL_EXPIRY_WARNING, ENROLLMENT_TTL_MAX, JOIN_TOKEN_TTL_DEFAULT, SVID_TTL_MAX};
 use state::rows::{LoginMethod, LoginRoleSettings};
 use state::{
     AccessTokenCommand, AgentCommand, ExpiryKind, JoinKind, JoinTokenCommand, KeyCommand, LoginRoleCommand,
@@ -23,9 +20,8 @@ use crate::pki::valid;
 use crate::propose::seal_proof;
 use crate::rng::Rng;
 
-/// How far a deadline may be from true time. Cluster time follows a step of an hour without an admin, and the nodes
-/// lose a few minutes if they restart while their clocks are behind.
-const DEADLINE_ERROR_MAX: Millis = Millis(CLOCK_JUMP_MAX.0 + Millis::from_secs(15 * 60).0);
+/// How far wall time may be from true time while it counts as right.
+const WALL_ERROR_MAX: Millis = types::limits::CLOCK_SKEW_MAX;
 /// The period of the fixed token and of the secret ID.
 const PERIOD: Millis = Millis::from_days(32);
 /// The number of logins that are remembered. Their rows may be long gone.
@@ -39,15 +35,28 @@ enum Secret {
     Token(TokenId),
 }
 
-/// A credential, and the range of true times in which it must expire.
+/// A credential, and what it was promised.
 #[derive(Clone, Debug)]
 struct Credential {
     secret: Secret,
-    /// When it was issued or last renewed.
-    extended: Time,
-    /// Earlier than `latest` if cluster time was behind when the credential was issued.
+    /// Until when it must work while the clocks are right. An extension under clocks that were behind counts less.
     earliest: Time,
+    /// The latest date that it was given.
+    date: Time,
+    /// When its lifetime really ends.
     latest: Time,
+    /// The cluster's downtime when it was issued or last renewed.
+    downtime: Millis,
+}
+
+/// A key that is scheduled for destruction.
+struct Destruction {
+    name: KeyName,
+    period: Millis,
+    /// True time, wall time and the cluster's downtime when it was scheduled.
+    scheduled: Time,
+    date: Time,
+    downtime: Millis,
 }
 
 pub(super) struct Clients {
@@ -61,41 +70,37 @@ pub(super) struct Clients {
     logins: Vec<Credential>,
     /// The SVID that was last revoked, and when it expires.
     revoked_svid: Option<(Serial, Time)>,
-    /// The keys that are scheduled for destruction, and when their waiting periods end.
-    scheduled_destructions: Vec<(KeyName, Time)>,
+    scheduled_destructions: Vec<Destruction>,
 }
 
 impl Credential {
     fn new(secret: Secret, cluster: &Cluster, ttl: Millis) -> Self {
-        let mut credential = Self { secret, extended: Time::EPOCH, earliest: Time::EPOCH, latest: Time::EPOCH };
+        let mut credential = Self { secret, ..Self::missing() };
         credential.extend(cluster, ttl);
         credential
     }
 
     /// Returns a token that does not exist.
     const fn missing() -> Self {
-        Self {
-            secret: Secret::Token(TokenId([0; 16])),
-            extended: Time::EPOCH,
-            earliest: Time::EPOCH,
-            latest: Time::EPOCH,
-        }
+        let secret = Secret::Token(TokenId([0; 16]));
+        Self { secret, earliest: Time::EPOCH, date: Time::EPOCH, latest: Time::EPOCH, downtime: Millis::ZERO }
     }
 
     fn extend(&mut self, cluster: &Cluster, ttl: Millis) {
-        self.earliest = self.earliest.max(cluster.now.min(cluster.leader_time()).after(ttl));
-        self.extended = cluster.now;
+        let wall = cluster.state.time();
+        self.earliest = self.earliest.max(cluster.now.min(wall).after(ttl));
+        self.date = self.date.max(wall.after(ttl));
         self.latest = cluster.now.after(ttl);
+        self.downtime = cluster.downtime;
     }
 
     fn is_accepted(&self, cluster: &Cluster) -> bool {
         let state = &cluster.state;
-        let time = cluster.expiry_time();
+        let now = cluster.moment();
         match &self.secret {
-            Secret::Key(principal) => state.check_credential(principal, time).is_ok(),
+            Secret::Key(principal) => state.check_credential(principal, now).is_ok(),
             Secret::Token(id) => {
-                state.is_time_known()
-                    && state.access_token(id).is_some_and(|row| state.access_token_rejection(row, time).is_none())
+                state.access_token(id).is_some_and(|row| state.access_token_rejection(row, now).is_none())
             }
         }
     }
@@ -131,21 +136,33 @@ impl Clients {
             revoked_svid: None,
             scheduled_destructions: Vec::new(),
         };
-        cluster.request(&admin, clients.create_key(daily_key(), Some(Millis::from_days(1))))?;
-        clients.replace_expired(cluster, &mut RunStats::default())?;
+        let settings = KeySettings::with_rotation_period(Some(Millis::from_days(1)));
+        cluster.request(&admin, clients.create_key(daily_key(), settings))?;
+        clients.replace_expired(cluster)?;
         Ok(clients)
     }
 
-    /// Uses and renews each credential that is accepted. The admin acts only on a warning.
-    pub(super) fn work(&mut self, cluster: &mut Cluster, stats: &mut RunStats) -> CheckResult {
+    /// Lets the agent acknowledge a new bundle, which renews its enrollment. Returns whether it did.
+    pub(super) fn acknowledge_bundle(&mut self, cluster: &mut Cluster) -> Result<bool, String> {
         let sequence = cluster.state.bundle_sequence();
         let agent = agent_name();
-        if self.agent.is_accepted(cluster) && cluster.state.agent(&agent).is_some_and(|row| row.acknowledged < sequence)
-        {
-            let actor = Principal::Agent(agent.clone());
-            cluster.request(&actor, AgentCommand::AckBundle { agent, sequence, tainted_replaced: true })?;
-            self.agent.extend(cluster, ENROLLMENT_TTL_MAX);
+        let is_new = cluster.state.agent(&agent).is_some_and(|row| row.acknowledged < sequence);
+        if !is_new || !self.agent.is_accepted(cluster) || cluster.ready_nodes().next().is_none() {
+            return Ok(false);
         }
+        let actor = Principal::Agent(agent.clone());
+        cluster.request(&actor, AgentCommand::AckBundle { agent, sequence, tainted_replaced: true })?;
+        self.agent.extend(cluster, ENROLLMENT_TTL_MAX);
+        Ok(true)
+    }
+
+    /// Whether the agent needs a new bundle soon, to renew its enrollment.
+    pub(super) fn is_agent_due(&self, cluster: &Cluster) -> bool {
+        self.agent.earliest.since(cluster.now) < Millis::from_days(90)
+    }
+
+    /// Uses and renews each token that is accepted. The admin acts only on a warning.
+    pub(super) fn work(&mut self, cluster: &mut Cluster, stats: &mut RunStats) -> CheckResult {
         if let Some(id) = self.fixed_token.accepted_token(cluster) {
             cluster.request(&workload(), AccessTokenCommand::Renew { id, ttl: None })?;
             self.fixed_token.extend(cluster, PERIOD);
@@ -160,7 +177,7 @@ impl Clients {
         }
         if self.admin.is_accepted(cluster) && is_admin_warned(cluster) {
             let name = self.admin_name.clone();
-            let expires = cluster.leader_time().after(ENROLLMENT_TTL_MAX);
+            let expires = cluster.state.time().after(ENROLLMENT_TTL_MAX);
             cluster.request(&self.admin(), OperatorCommand::Renew { name, expires })?;
             self.admin.extend(cluster, ENROLLMENT_TTL_MAX);
             stats.admin_renewals += 1;
@@ -170,10 +187,7 @@ impl Clients {
 
     /// Revokes a login and an SVID, and schedules the destruction of a new key, if any client can authenticate.
     pub(super) fn revoke_and_destroy(&mut self, cluster: &mut Cluster) -> CheckResult {
-        let callers = [(&self.fixed_token, workload()), (&self.admin, self.admin())];
-        let Some((_, caller)) = callers.into_iter().find(|(credential, _)| credential.is_accepted(cluster)) else {
-            return Ok(());
-        };
+        let Some(caller) = self.caller(cluster) else { return Ok(()) };
         let namespace = NamespaceName::default_namespace();
         if let Some(login) = self.logins.iter_mut().max_by_key(|login| login.latest)
             && let Secret::Token(id) = login.secret
@@ -187,27 +201,47 @@ impl Clients {
         let sequence = cluster.state.sequence_at(Revision(cluster.state.index()));
         let serial = Serial::for_svid(self.rng.bytes(), sequence, &SpkiHash([0xee; 32]));
         let revocation = RevocationCommand {
-            namespace: namespace.clone(),
+            namespace,
             target: RevocationTarget::Serial(serial),
             action: RevocationAction::Revoke,
             reason: String::new(),
             by_admin: false,
         };
         cluster.request(&caller, revocation)?;
-        self.revoked_svid = Some((serial, cluster.now.min(cluster.leader_time()).after(SVID_TTL_MAX)));
+        self.revoked_svid = Some((serial, cluster.now.after(SVID_TTL_MAX)));
 
         if self.scheduled_destructions.len() < SCHEDULED_DESTRUCTIONS_MAX && self.rng.chance(50) {
-            let name = valid(KeyName::parse(&format!("key-{}", cluster.state.index())));
-            cluster.request(&caller, self.create_key(name.clone(), None))?;
-            cluster.request(&caller, KeyCommand::DisableAndDestroy { namespace, name: name.clone() })?;
-            self.scheduled_destructions.push((name, cluster.now.after(WAITING_PERIOD_DEFAULT)));
+            let period = Millis::from_days(*self.rng.pick(&[1, 1, 7, 30]));
+            self.schedule_destruction(cluster, period)?;
         }
         Ok(())
     }
 
-    /// Replaces the credentials that expired while they could not be renewed. The seal's holders recover the admin.
-    pub(super) fn replace_expired(&mut self, cluster: &mut Cluster, stats: &mut RunStats) -> CheckResult {
-        let expires = cluster.leader_time().after(ENROLLMENT_TTL_MAX);
+    /// Creates a key with this waiting period, and schedules its destruction, if any client can authenticate.
+    pub(super) fn schedule_destruction(&mut self, cluster: &mut Cluster, period: Millis) -> CheckResult {
+        let Some(caller) = self.caller(cluster) else { return Ok(()) };
+        let namespace = NamespaceName::default_namespace();
+        let name = valid(KeyName::parse(&format!("key-{}", cluster.state.index())));
+        let settings = KeySettings { waiting_period: Some(period), ..KeySettings::default() };
+        cluster.request(&caller, self.create_key(name.clone(), settings))?;
+        cluster.request(&caller, KeyCommand::DisableAndDestroy { namespace, name: name.clone() })?;
+        cluster.note(format_args!("`{name}` is to be destroyed after {period}"));
+        let Cluster { now, downtime, .. } = *cluster;
+        self.scheduled_destructions.push(Destruction {
+            name,
+            period,
+            scheduled: now,
+            date: cluster.state.time(),
+            downtime,
+        });
+        Ok(())
+    }
+
+    /// Replaces the credentials that expired during downtime, and returns their number. The holders of a seal recover
+    /// the admin.
+    pub(super) fn replace_expired(&mut self, cluster: &mut Cluster) -> Result<u64, String> {
+        let count = self.in_use().into_iter().filter(|credential| !credential.is_accepted(cluster)).count();
+        let expires = cluster.state.time().after(ENROLLMENT_TTL_MAX);
         if !self.admin.is_accepted(cluster) {
             let name = valid(OperatorName::parse(&format!("rescue-{}", cluster.state.index())));
             let old_name = std::mem::replace(&mut self.admin_name, name.clone());
@@ -218,7 +252,6 @@ impl Clients {
             cluster.request(&Principal::Seal, recover)?;
             cluster.request(&self.admin(), OperatorCommand::Revoke { name: old_name })?;
             self.admin = Credential::new(Secret::Key(self.admin()), cluster, ENROLLMENT_TTL_MAX);
-            stats.admin_recoveries += 1;
         }
         if !self.agent.is_accepted(cluster) {
             let id = TokenId(self.rng.bytes());
@@ -228,7 +261,7 @@ impl Clients {
                 id,
                 secret_hash,
                 kind: JoinKind::Agent(agent_name()),
-                expires: cluster.leader_time().after(JOIN_TOKEN_TTL_DEFAULT),
+                expires: cluster.state.time().after(JOIN_TOKEN_TTL_DEFAULT),
                 allowed_namespaces: Vec::new(),
             };
             cluster.request(&self.admin(), create)?;
@@ -243,59 +276,70 @@ impl Clients {
             let origin = TokenOrigin::SecretId { is_imported: false };
             self.secret_id = self.create_token(cluster, &self.admin(), origin, PERIOD)?;
         }
-        Ok(())
+        Ok(count as u64)
     }
 
-    pub(super) fn admin(&self) -> Principal {
+    /// Returns a client that can make changes now.
+    fn caller(&self, cluster: &Cluster) -> Option<Principal> {
+        cluster.ready_nodes().next()?;
+        let callers = [(&self.fixed_token, workload()), (&self.admin, self.admin())];
+        callers.into_iter().find(|(credential, _)| credential.is_accepted(cluster)).map(|(_, caller)| caller)
+    }
+
+    fn admin(&self) -> Principal {
         Principal::Operator(self.admin_name.clone())
     }
 
-    /// Checks that no key was destroyed early, and that no revocation was undone. This holds whatever the clocks show.
-    pub(super) fn check_safety(&mut self, cluster: &Cluster, stats: &mut RunStats) -> CheckResult {
-        let state = &cluster.state;
-        let now = cluster.now.after(DEADLINE_ERROR_MAX);
-        let is_destroyed = |(name, _): &mut (KeyName, Time)| {
+    /// Checks that keys are destroyed neither early nor late. The controllers must just have run.
+    pub(super) fn check_destructions(&mut self, cluster: &Cluster, stats: &mut RunStats) -> CheckResult {
+        let Cluster { now, state, .. } = cluster;
+        let is_destroyed = |Destruction { name, .. }: &mut Destruction| {
             state.key(&NamespaceName::default_namespace(), name).is_none_or(|key| key.destroyed.is_some())
         };
-        for (name, due) in self.scheduled_destructions.extract_if(.., is_destroyed) {
-            ensure!(due <= now, "`{name}` was destroyed {} early", due.since(cluster.now));
+        for Destruction { name, period, scheduled, .. } in self.scheduled_destructions.extract_if(.., is_destroyed) {
+            let early_by = scheduled.after(period).since(*now);
+            ensure!(early_by == Millis::ZERO, "`{name}` was destroyed too early, by {early_by}");
             stats.destructions += 1;
         }
-        for login in self.logins.iter().filter(|login| login.latest == Time::EPOCH) {
-            ensure!(!login.is_accepted(cluster), "a revoked login is accepted: {login:?}");
+        for Destruction { name, period, scheduled, date, downtime } in &self.scheduled_destructions {
+            let has_run = now.since(*scheduled).0 - (cluster.downtime.0 - downtime.0);
+            let limit = if date.after(*period) <= state.time() { period.0 } else { 2 * period.0 };
+            ensure!(has_run < limit, "`{name}` still exists after the cluster has run for {}", Millis(has_run));
         }
-        if let Some((serial, _)) = self.revoked_svid.filter(|(_, expires)| now < *expires) {
+        Ok(())
+    }
+
+    /// Checks that no credential is extended and no revocation is undone, whatever the clocks show.
+    pub(super) fn check_nothing_extended(&self, cluster: &Cluster) -> CheckResult {
+        let Cluster { now, state, .. } = cluster;
+        for credential in self.credentials().filter(|credential| credential.is_accepted(cluster)) {
+            ensure!(credential.latest > Time::EPOCH, "a revoked login is accepted: {credential:?}");
+            let downtime = Millis(cluster.downtime.0 - credential.downtime.0);
+            let is_in_time = *now < credential.latest.after(downtime) && state.time() < credential.date;
+            ensure!(is_in_time, "a credential outlives its lifetime, with {downtime} of downtime: {credential:?}");
+        }
+        if let Some((serial, _)) = self.revoked_svid.filter(|(_, expires)| now < expires) {
             ensure!(state.check_svid(&workload_id(), Some(&serial)).is_err(), "a revoked SVID is accepted");
         }
         Ok(())
     }
 
-    /// Allows for a reset from `before`, which cannot tell the downtime of `earlier_faults` from a wrong clock. It may
-    /// shorten the credentials from that period, but must leave the admin time to renew its own.
-    pub(super) fn allow_shortening(&mut self, cluster: &Cluster, before: Time, earlier_faults: &std::ops::Range<Time>) {
-        let by = before.since(cluster.state.time());
-        let admin_min = self.admin.earliest.min(cluster.now.after(APPROVAL_TTL));
-        let in_use = [&mut self.admin, &mut self.agent, &mut self.fixed_token, &mut self.secret_id];
-        for credential in in_use.into_iter().chain(&mut self.logins).filter(|each| each.extended <= earlier_faults.end)
-        {
-            credential.earliest = credential.earliest.before(by.min(credential.extended.since(earlier_faults.start)));
-        }
-        self.admin.earliest = self.admin.earliest.max(admin_min);
-    }
-
-    /// Checks that no credential outlives its lifetime.
-    pub(super) fn check_nothing_extended(&self, cluster: &Cluster) -> CheckResult {
-        let mut expired =
-            self.credentials().filter(|credential| credential.latest.after(DEADLINE_ERROR_MAX) < cluster.now);
-        let extended = expired.find(|credential| credential.is_accepted(cluster));
-        ensure!(extended.is_none(), "a credential is accepted after its expiry: {extended:?}");
+    /// Checks that a year without faults has removed what the faults left behind.
+    pub(super) fn check_cleaned_up(&self, cluster: &Cluster) -> CheckResult {
+        let state = &cluster.state;
+        ensure!(state.all_keys().count() == 1, "a destroyed key or its tombstone is still stored");
+        ensure!(state.revocations(&NamespaceName::default_namespace()).count() == 0, "a revocation has not lapsed");
+        let is_stored =
+            |login: &&Credential| matches!(login.secret, Secret::Token(id) if state.access_token(&id).is_some());
+        let mut old_logins = self.logins.iter().filter(|login| login.latest.after(PERIOD) < cluster.now);
+        ensure!(old_logins.find(is_stored).is_none(), "an old login is still stored");
         Ok(())
     }
 
     /// Checks that every credential is accepted until it expires.
     pub(super) fn check_nothing_shortened(&self, cluster: &Cluster) -> CheckResult {
         let mut unexpired =
-            self.credentials().filter(|credential| cluster.now.after(DEADLINE_ERROR_MAX) < credential.earliest);
+            self.credentials().filter(|credential| cluster.now.after(WALL_ERROR_MAX) < credential.earliest);
         let rejected = unexpired.find(|credential| !credential.is_accepted(cluster));
         ensure!(rejected.is_none(), "a credential is rejected before its expiry: {rejected:?}");
         Ok(())
@@ -303,25 +347,31 @@ impl Clients {
 
     /// Checks that the credentials in use have not expired, and that the admin is warned in time.
     pub(super) fn check_in_service(&self, cluster: &Cluster) -> CheckResult {
-        for credential in [&self.admin, &self.agent, &self.fixed_token, &self.secret_id] {
+        for credential in self.in_use() {
             ensure!(credential.is_accepted(cluster), "a credential expired while it was in use: {credential:?}");
         }
-        let needs_warning = self.admin.latest.after(DEADLINE_ERROR_MAX).before(CREDENTIAL_EXPIRY_WARNING) < cluster.now;
+        let downtime = Millis(cluster.downtime.0 - self.admin.downtime.0);
+        let end = self.admin.latest.after(downtime).min(self.admin.date);
+        let needs_warning = end.after(WALL_ERROR_MAX).before(CREDENTIAL_EXPIRY_WARNING) < cluster.now;
         ensure!(!needs_warning || is_admin_warned(cluster), "the admin is not warned about its expiry");
         Ok(())
     }
 
-    fn credentials(&self) -> impl Iterator<Item = &Credential> {
-        [&self.admin, &self.agent, &self.fixed_token, &self.secret_id].into_iter().chain(&self.logins)
+    const fn in_use(&self) -> [&Credential; 4] {
+        [&self.admin, &self.agent, &self.fixed_token, &self.secret_id]
     }
 
-    fn create_key(&mut self, name: KeyName, rotation_period: Option<Millis>) -> KeyCommand {
+    fn credentials(&self) -> impl Iterator<Item = &Credential> {
+        self.in_use().into_iter().chain(&self.logins)
+    }
+
+    fn create_key(&mut self, name: KeyName, settings: KeySettings) -> KeyCommand {
         KeyCommand::Create {
             namespace: NamespaceName::default_namespace(),
             name,
             id: KeyId(self.rng.bytes()),
             algorithm: Algorithm::Aes256Gcm,
-            settings: KeySettings { rotation_period, ..KeySettings::default() },
+            settings,
             material: WrappedMaterial::symmetric(vec![1; 48]),
         }
     }
@@ -336,10 +386,10 @@ impl Clients {
     ) -> Result<Credential, String> {
         let id = TokenId(self.rng.bytes());
         let secret_hash = self.rng.bytes();
-        let expires = cluster.leader_time().after(ttl);
+        let expires = cluster.state.now().at_most(ttl);
         let authentication = Authentication::login_role();
         let token = Box::new(TokenGrant { secret_hash, principal: workload(), authentication, origin, expires });
-        let max_expires = if token.kind().is_long_lived() { Time::NEVER } else { expires };
+        let max_expires = if token.kind().is_long_lived() { Time::NEVER } else { expires.wall() };
         cluster.request(actor, AccessTokenCommand::CreateRenewable { id, token, ttl, max_expires })?;
         Ok(Credential::new(Secret::Token(id), cluster, ttl))
     }
@@ -351,8 +401,8 @@ pub(super) fn daily_key_versions(state: &State) -> u64 {
 }
 
 fn is_admin_warned(cluster: &Cluster) -> bool {
-    let now = cluster.leader_time();
-    cluster.state.expiries(now).iter().any(|expiry| expiry.kind == ExpiryKind::Operator && expiry.is_due(now))
+    let now = cluster.state.now();
+    cluster.state.expiries(now).iter().any(|expiry| expiry.kind == ExpiryKind::Operator && expiry.is_due(now.wall))
 }
 
 fn daily_key() -> KeyName {

@@ -70,7 +70,8 @@ fn recorded_entries_have_the_same_results() {
     replay("this build", &record(sim::world::World::new(1).varied_log(2_000)));
     for entry in std::fs::read_dir(BASELINES).expect("lists").map(|entry| entry.expect("lists")) {
         let name = entry.file_name().into_string().expect("is text");
-        if name.starts_with("release-") {
+        // The promise starts at 0.3.0.
+        if name.starts_with("release-") && name != "release-0.2.0" {
             replay(&name, &std::fs::read(entry.path().join("entries.msgpack")).expect("reads"));
         }
     }

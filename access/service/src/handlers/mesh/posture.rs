@@ -1,6 +1,6 @@
 //! `ReportPosture`: stores the state of the calling agent's host.
 
-use kernel::node::unsealed::effective_time;
+use kernel::common::clock;
 use kernel::pipeline::agent_calls::calling_agent;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
@@ -22,7 +22,7 @@ impl Mutation<AccessFeature> for wire::ReportPostureRequest {
 
     fn redundant_response(&self, state: &State, caller: &Caller) -> Option<wire::ReportPostureResponse> {
         let stored = state.posture(&calling_agent(caller).ok()?)?;
-        let is_redundant = stored.posture == parse(self).ok()? && age(state, stored) < POSTURE_REFRESH_INTERVAL_MIN;
+        let is_redundant = stored.posture == parse(self).ok()? && age(state, &stored) < POSTURE_REFRESH_INTERVAL_MIN;
         is_redundant.then_some(wire::ReportPostureResponse {})
     }
 
@@ -32,7 +32,7 @@ impl Mutation<AccessFeature> for wire::ReportPostureRequest {
         match context.state.posture(&agent) {
             Some(stored) if stored.posture == posture => Ok(Command::Posture(PostureCommand::Refresh { agent })),
             // A new posture makes the leader authorize every pending mutation again, so limit how often it changes.
-            Some(stored) if age(context.state, stored) < POSTURE_CHANGE_INTERVAL_MIN => {
+            Some(stored) if age(context.state, &stored) < POSTURE_CHANGE_INTERVAL_MIN => {
                 let message = format!("an agent's posture can change only once in {POSTURE_CHANGE_INTERVAL_MIN}");
                 Err(Refusal::rate_limited(&message, POSTURE_CHANGE_INTERVAL_MIN.to_std()))
             }
@@ -48,7 +48,6 @@ fn parse(request: &wire::ReportPostureRequest) -> Result<Posture, Refusal> {
     posture.check().map(|()| posture)
 }
 
-/// Returns the absolute difference from now, so that a report dated in the future does not block the next one.
 fn age(state: &State, report: &PostureReport) -> Millis {
-    Millis(effective_time(state).0.abs_diff(report.reported_at.0))
+    clock::now(state).wall.since(report.reported_at)
 }

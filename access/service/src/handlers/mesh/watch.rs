@@ -112,7 +112,7 @@ impl MeshWatch {
         if json.is_empty() && !acknowledge && !check.is_heartbeat_due {
             return Ok(Vec::new());
         }
-        let to_wire = |time: Duration| Some(duration(Millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))));
+        let to_wire = |time: Duration| Some(duration(Millis::from_std(time)));
         let last = wire::WatchMeshResponse {
             sequence: state.sequence_at(Revision(state.index())),
             stream_age: to_wire(age),

@@ -7,7 +7,8 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kernel::node::unsealed::{UnsealedNode, effective_time};
+use kernel::common::clock;
+use kernel::node::unsealed::UnsealedNode;
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authz;
 use kernel::pipeline::target::Target;
@@ -15,7 +16,9 @@ use policy::{Assumption, Authorizer, Context, Decision, Request, Resource, Unkno
 use proto::access::v1 as wire;
 use state::State;
 use types::action::Oversight;
-use types::{Action, Authentication, Binding, GroupName, Labels, Member, NamespaceName, Principal, Role, Scope, Time};
+use types::{
+    Action, Authentication, Binding, GroupName, Labels, Member, Moment, NamespaceName, Principal, Role, Scope,
+};
 
 const ALLOWED: &str = "allowed";
 const CONDITIONAL: &str = "conditional";
@@ -27,7 +30,7 @@ pub(super) const NAMED_MAX: usize = 8;
 pub(super) struct Reviewer<'a> {
     unsealed: &'a UnsealedNode,
     pub(super) state: &'a State,
-    pub(super) now: Time,
+    pub(super) now: Moment,
     /// The only namespace that the caller may learn about, if it has no cluster-wide permission.
     pub(super) confined_to: Option<NamespaceName>,
     /// The only action that the caller asks about.
@@ -60,7 +63,7 @@ impl<'a> Reviewer<'a> {
         action: Option<Action>,
     ) -> Self {
         let placeholder = format!("x{}", hex::encode(crypto::entropy::array::<12>()));
-        let now = effective_time(state);
+        let now = clock::now(state);
         let assumption = Assumption::default();
         Self { unsealed, state, now, confined_to, action, placeholder, assumption }
     }
@@ -130,7 +133,7 @@ impl<'a> Reviewer<'a> {
     /// Builds the policy request for any action. The policies are not shown its context.
     pub(super) fn request(&self, subject: &Subject, object: &Object) -> Request {
         let principal = &subject.principal;
-        let context = Context { now: self.now, ..Context::default() };
+        let context = Context { now: self.now.wall, ..Context::default() };
         let base = authz::request(
             self.state,
             principal,
@@ -256,7 +259,9 @@ impl<'a> Reviewer<'a> {
         parts
             .extend(matches!(binding.principal, Principal::Group(_)).then(|| format!("through {}", binding.principal)));
         parts.extend((binding.role == Role::KmipClient).then(|| "for its own objects".to_owned()));
-        parts.extend(grant.and_then(|row| row.expires).map(|expires| format!("until {}", expires.to_rfc3339())));
+        parts.extend(
+            grant.and_then(|row| row.expires).map(|expires| format!("until {}", expires.time(self.now).to_rfc3339())),
+        );
         parts.extend(grant.and_then(|row| row.budget).map(|budget| format!("with the budget {budget}")));
         parts.join(" ")
     }

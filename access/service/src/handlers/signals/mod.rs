@@ -75,7 +75,7 @@ impl Query<AccessFeature> for wire::ListSignalsRequest {
         let after = page::parse_token(&self.page_token, Principal::parse)?;
         let size = page::size(self.page_size)?;
         let result = list_page(&self.filter, "chancery.access.v1.SignalRecord", size, after, |after, size| {
-            context.state.signals_after(after, size).map(|(principal, row)| record(principal, row))
+            context.state.signals_after(after, size).map(|(principal, row)| record(principal, &row))
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);
         Ok((wire::ListSignalsResponse { signals: result.items, next_page_token: page::token(result.next) }, detail))

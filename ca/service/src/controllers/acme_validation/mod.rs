@@ -52,7 +52,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
             }
         }
         let mut challenges: Vec<AcmeValidation> = unsealed.state().processing_acme_challenges().collect();
-        challenges.sort_by_key(|challenge| challenge.since);
+        challenges.sort_by_key(|challenge| challenge.since.running);
         let challenges = interleave_accounts(challenges, |challenge| challenge.account);
         let ids: Vec<ChallengeId> = challenges.iter().map(challenge_id).collect();
         let started = schedule.start_due(&ids, Instant::now());

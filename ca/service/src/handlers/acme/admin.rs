@@ -5,8 +5,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ca::DnsName;
 use ca::acme::{AcmePath, Resource};
+use kernel::common::clock;
 use kernel::common::resource_name;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext, trim};
@@ -57,7 +58,7 @@ impl Mutation<CaFeature> for wire::CreateAcmeKeyRequest {
             profile,
             dns_suffixes: parse_suffixes(self)?,
             max_accounts: self.max_accounts.max(1),
-            expires: effective_time(context.state).after(ttl.unwrap_or(ACME_KEY_TTL_DEFAULT)),
+            expires: clock::now(context.state).wall.after(ttl.unwrap_or(ACME_KEY_TTL_DEFAULT)),
         };
         Ok(Command::Acme(AcmeCommand::CreateKey { namespace, id: new_key_id(context), settings }))
     }
@@ -72,7 +73,7 @@ impl Mutation<CaFeature> for wire::CreateAcmeKeyRequest {
         } else {
             URL_SAFE_NO_PAD.encode(key_secret(context.keyring, context.state, &namespace, id)?.expose())
         };
-        let key = Some(to_wire(&namespace, id, row));
+        let key = Some(to_wire(context.state, &namespace, id, row));
         let directory_path = AcmePath { namespace, profile, resource: Resource::Directory }.to_string();
         Ok(wire::CreateAcmeKeyResponse { key, key_id: id.to_hex(), hmac_key, directory_path })
     }
@@ -124,7 +125,7 @@ impl Query<CaFeature> for wire::ListAcmeKeysRequest {
         let after = page::parse_token(&self.page_token, AcmeKeyId::from_hex)?;
         let size = page::size(self.page_size)?;
         let result = list_page(&self.filter, "chancery.ca.v1.AcmeKey", size, after, |after, size| {
-            context.state.acme_keys(namespace, after, size).map(|(id, row)| to_wire(namespace, id, row))
+            context.state.acme_keys(namespace, after, size).map(|(id, row)| to_wire(&context.state, namespace, id, row))
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);
         Ok((wire::ListAcmeKeysResponse { keys: result.items, next_page_token: page::token(result.next) }, detail))
@@ -161,15 +162,15 @@ fn new_key_id(context: &MutationContext<'_>) -> AcmeKeyId {
     AcmeKeyId(derive_id(&context.caller.principal.to_string(), context.request_id))
 }
 
-fn to_wire(namespace: &NamespaceName, id: AcmeKeyId, row: &AcmeKey) -> wire::AcmeKey {
+fn to_wire(state: &State, namespace: &NamespaceName, id: AcmeKeyId, row: &AcmeKey) -> wire::AcmeKey {
     wire::AcmeKey {
         name: format!("namespaces/{namespace}/acmeKeys/{id}"),
         profile: format!("namespaces/{namespace}/certificateProfiles/{}", row.settings.profile),
         dns_suffixes: row.settings.dns_suffixes.iter().map(ToString::to_string).collect(),
         max_accounts: row.settings.max_accounts,
         account_count: row.account_count,
-        expire_time: time::timestamp(row.settings.expires),
+        expire_time: time::timestamp(row.expires().time(state.now())),
         created_by: row.actor.to_string(),
-        create_time: time::timestamp(row.created),
+        create_time: time::timestamp(row.created.wall),
     }
 }

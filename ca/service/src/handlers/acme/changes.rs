@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use ca::acme::{AccountKey, AcmePath, Operation, ProblemType, SignedRequest};
 use ca::pki::{CertificateName, CertificateRequest};
+use kernel::common::clock;
 use kernel::common::errors::internal;
 use kernel::keystore::certificate_issuers::{SigningRequest, sign_certificate};
 use kernel::keystore::keyring::Keyring;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
@@ -126,7 +127,7 @@ async fn prepare_finalization(unsealed: &UnsealedNode, url: &str, jws: &[u8]) ->
     }
     // A refusal from here is final, so a new leader must not base it on a stale state.
     let state = unsealed.fresh_state().await?;
-    let now = unsealed.signing_time()?;
+    let now = unsealed.checked_time()?;
     let keyring = Arc::clone(&unsealed.keyring);
     let namespace = request.namespace().clone();
     let uses_hsm = state.profile_uses_hsm(&namespace, &request.signed.path.profile);
@@ -212,7 +213,7 @@ fn build_response(
         Operation::NewOrder(_) => {
             let id = new_order_id(context);
             let order = state.acme_order(request.namespace(), account_of(context.caller)?, id)?;
-            let order = Some(resources::order(id, order, effective_time(state)));
+            let order = Some(resources::order(id, order, clock::now(state)));
             Ok(wire::AcmeResponse { created: true, order, ..Default::default() })
         }
         _ => {
@@ -265,7 +266,7 @@ fn sign(
     now: Time,
 ) -> Result<SignedCertificate, Refusal> {
     let AcmePath { namespace, profile, .. } = path;
-    order.check_ready(now)?;
+    order.check_ready(state.now())?;
     let caller = &Principal::AcmeAccount(namespace.clone(), order.account);
     state.check_requester_share(namespace, caller, 0)?;
     let names = order.names();

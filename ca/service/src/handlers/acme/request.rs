@@ -3,9 +3,9 @@
 use ca::Serial;
 use ca::acme::{AccountKey, AcmePath, Binding, Operation, ProblemType, Resource, SignedRequest, Signer};
 use ca::pki::CertificateInfo;
+use kernel::common::clock;
 use kernel::keystore::keyring::Keyring;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{effective_time, expiry_time};
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::target::Target;
 use state::State;
@@ -155,7 +155,7 @@ impl AcmeRequest {
             Signer::Account(id) => return self.verify_account(state, *id),
             Signer::Key(key) => key,
         };
-        self.signed.verify(key, effective_time(state))?;
+        self.signed.verify(key, clock::now(state).wall)?;
         if let Operation::Revoke(der, _) = &self.operation {
             return self.verify_holder(state, key, der);
         }
@@ -199,7 +199,7 @@ impl AcmeRequest {
             Operation::ChangeKey { old, new } if *new == account.key && self.was_applied(state, &principal) => old,
             _ => &account.key,
         };
-        self.signed.verify(key, effective_time(state))?;
+        self.signed.verify(key, clock::now(state).wall)?;
         state.valid_acme_account(namespace, id)?;
         Ok(Sender { principal, key: key.clone(), registration: None })
     }
@@ -212,7 +212,7 @@ impl AcmeRequest {
         if !binding.is_signed_with(key_secret(keyring, state, namespace, binding.key)?.expose()) {
             return Err(Binding::rejected());
         }
-        state.usable_acme_key(namespace, profile, binding.key, expiry_time(state))?;
+        state.usable_acme_key(namespace, profile, binding.key, clock::now(state))?;
         state.check_can_add_acme_account(namespace)?;
         let request_id =
             self.signed.request_id().ok_or_else(|| ProblemType::BadNonce.refusal("the nonce is invalid"))?;

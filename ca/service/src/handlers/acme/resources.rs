@@ -3,17 +3,17 @@
 use ca::Serial;
 use ca::acme::{AcmePath, ChallengeKind, ProblemType, Resource, SignedRequest, Signer, challenge_token};
 use ca::pki::CertificateName;
-use kernel::node::unsealed::effective_time;
+use kernel::common::clock;
 use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::State;
 use state::rows::{AcmeAccount, AcmeAuthorization, AcmeChallengeState, AcmeOrder, AcmeStatus};
-use types::{AcmeAccountId, AcmeOrderId, NamespaceName, Principal, Refusal, ResourceKind, Time};
+use types::{AcmeAccountId, AcmeOrderId, Moment, NamespaceName, Principal, Refusal, ResourceKind};
 
 /// Returns the resource that a verified request's URL names, if it belongs to the request's account.
 pub(super) fn read(state: &State, request: &SignedRequest) -> Result<wire::AcmeResponse, Refusal> {
     let AcmePath { namespace, profile, resource } = &request.path;
-    let now = effective_time(state);
+    let now = clock::now(state);
     let no_account = || ProblemType::AccountDoesNotExist.refusal("the account no longer exists");
     let owner = match &request.signer {
         Signer::Account(id) => *id,
@@ -64,31 +64,31 @@ pub(super) fn account(namespace: &NamespaceName, id: AcmeAccountId, row: &AcmeAc
         dns_suffixes: row.dns_suffixes.iter().map(ToString::to_string).collect(),
         thumbprint: row.key.thumbprint().to_string(),
         create_time: timestamp(row.created),
-        last_use_time: timestamp(row.last_used),
+        last_use_time: timestamp(row.last_used.wall),
         id: id.to_hex(),
     }
 }
 
-pub(super) fn order(id: AcmeOrderId, row: &AcmeOrder, now: Time) -> wire::AcmeOrder {
+pub(super) fn order(id: AcmeOrderId, row: &AcmeOrder, now: Moment) -> wire::AcmeOrder {
     let mut challenges = row.authorizations.iter().filter_map(|authorization| authorization.challenge.as_ref());
     wire::AcmeOrder {
         id: id.to_hex(),
         status: row.status(now).as_str().to_owned(),
-        expire_time: timestamp(row.expires),
+        expire_time: timestamp(row.expires.time(now)),
         identifiers: row.authorizations.iter().map(|authorization| authorization.name.to_string()).collect(),
         certificate_serial: row.certificate.map(|serial| serial.to_hex()).unwrap_or_default(),
         error: challenges.find_map(|challenge| problem(&challenge.state)),
     }
 }
 
-fn authorization(order: &AcmeOrder, index: usize, now: Time) -> Result<wire::AcmeAuthorization, Refusal> {
+fn authorization(order: &AcmeOrder, index: usize, now: Moment) -> Result<wire::AcmeAuthorization, Refusal> {
     let row = order.authorization(index)?;
     let kinds = row.challenge.as_ref().map_or(row.offered(), |chosen| std::slice::from_ref(&chosen.kind));
     Ok(wire::AcmeAuthorization {
         identifier: row.name.dns_name().map_or_else(|| row.name.to_string(), ToString::to_string),
         wildcard: matches!(row.name, CertificateName::Wildcard(_)),
         status: order.status_of(row, now).as_str().to_owned(),
-        expire_time: timestamp(order.expires),
+        expire_time: timestamp(order.expires.time(now)),
         challenges: kinds.iter().map(|kind| challenge(row, *kind, challenge_token(&order.seed, index))).collect(),
     })
 }
@@ -106,7 +106,7 @@ fn challenge(authorization: &AcmeAuthorization, kind: ChallengeKind, token: Stri
         kind: kind.as_str().to_owned(),
         status: status.as_str().to_owned(),
         token,
-        validate_time: chosen.filter(|_| status == AcmeStatus::Valid).and_then(|chosen| timestamp(chosen.since)),
+        validate_time: chosen.filter(|_| status == AcmeStatus::Valid).and_then(|chosen| timestamp(chosen.since.wall)),
         error: chosen.and_then(|chosen| problem(&chosen.state)),
     }
 }

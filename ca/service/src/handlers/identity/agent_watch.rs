@@ -1,11 +1,12 @@
 //! Builds an agent's `AgentWatch` stream: the entries it serves, the trust bundles and the revocations. The cost of an
 //! update depends on the size of the change, not on the number of entries or agents.
 
-use kernel::pipeline::authn::{Caller, check_unexpired};
+use kernel::common::clock;
+use kernel::pipeline::authn::{Caller, agent_expired};
 use kernel::pipeline::watch_stream::StreamEnd;
 use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
-use state::{DeliveryDiff, DeliverySnapshot, State};
+use state::{CredentialError, DeliveryDiff, DeliverySnapshot, State};
 use types::{AgentName, EntryName, Millis, NamespaceName, Reason, Refusal, Time};
 
 use crate::handlers::identity::update_builder::UpdateBuilder;
@@ -45,14 +46,13 @@ impl AgentWatch {
         state: &State,
         now: Time,
     ) -> Result<Vec<wire::WatchResponse>, StreamEnd<wire::WatchResponse>> {
-        let is_enrolled = check_unexpired(state, |at| {
-            // Look up by key, because another agent may have enrolled under the same name.
-            match self.caller.spki.map(|spki| state.principal_by_spki(&spki, at)) {
-                Some(Ok(principal)) if principal == self.caller.principal => Ok(()),
-                _ => Err(Refusal::new(Reason::CredentialRejected, "the credential was revoked or has expired")),
-            }
-        });
-        if let Err(refusal) = is_enrolled {
+        // Look up by key, because another agent may have enrolled under the same name.
+        let principal = self.caller.spki.map(|spki| state.principal_by_spki(&spki, clock::now(state)));
+        if !matches!(&principal, Some(Ok(principal)) if *principal == self.caller.principal) {
+            let refusal = match principal {
+                Some(Err(CredentialError::Expired)) => agent_expired(state),
+                _ => Refusal::new(Reason::CredentialRejected, "the credential was revoked or has expired"),
+            };
             tracing::info!(agent = %self.agent, %refusal, "closed an agent's watch stream");
             let is_revoked = state.agent(&self.agent).is_some_and(|agent| agent.revoked.is_some());
             if !is_revoked || self.last_sent.is_none() {
@@ -128,7 +128,7 @@ fn messages(state: &State, agent: &AgentName, sent: Option<&SentState>) -> Resul
 fn add_trust_data(state: &State, agent: &AgentName, parts: &mut UpdateBuilder) {
     for (namespace, subject, row) in state.revocations_for_agent(agent) {
         // The principal and the reason are for operators; agents do not need them.
-        let revocation = ca::revocation(namespace, subject, row);
+        let revocation = ca::revocation(state, namespace, subject, row);
         parts.push_revocation(wire::Revocation { principal: String::new(), reason: String::new(), ..revocation });
     }
     for (namespace, target) in state.response_revocations_for_agent(agent) {
@@ -146,7 +146,9 @@ fn add_trust_data(state: &State, agent: &AgentName, parts: &mut UpdateBuilder) {
 
 /// Converts an entry for an agent: adds the namespace's selectors and drops the labels.
 fn entry_for_agent(state: &State, namespace: &NamespaceName, name: &EntryName, entry: &::ca::Entry) -> wire::Entry {
-    let mut entry = ca::entry(state, namespace, name, entry);
+    // Agents use this time only to order a workload's identities, which wrong clocks must not change.
+    let create_time = timestamp(Time(entry.created().running.0));
+    let mut entry = wire::Entry { create_time, ..ca::entry(state, namespace, name, entry) };
     let namespace_selectors = state.namespace(namespace).map(|row| row.settings.selectors.as_slice());
     entry.selectors.extend_from_slice(namespace_selectors.unwrap_or_default());
     // Labels are only for operators.

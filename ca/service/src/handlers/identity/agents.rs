@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use audit::Detail;
-use kernel::common::resource_name;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::common::{clock, resource_name};
+use kernel::node::unsealed::StateView;
 use kernel::pipeline::agent_calls::calling_agent;
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::join_tokens::{authenticate_join_token, parse_join_token};
@@ -48,7 +48,7 @@ impl Mutation<CaFeature> for wire::RedeemTokenRequest {
             token: token.id,
             secret_hash: crypto::hash::sha256(token.secret.expose()),
             spki,
-            expires: effective_time(context.state).after(limits::ENROLLMENT_TTL_MAX),
+            expires: clock::now(context.state).wall.after(limits::ENROLLMENT_TTL_MAX),
         }))
     }
 

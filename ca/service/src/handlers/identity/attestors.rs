@@ -6,9 +6,9 @@ use ::ca::attest::{AwsSigners, KubernetesTokens, MachineRoots, TokenIssuer};
 use ::ca::{AgentCandidate, AttestedAgent, Attestor, Evidence, Serial, Template, TrustSource};
 use audit::Detail;
 use kernel::common::etag::etag;
-use kernel::common::resource_name;
+use kernel::common::{clock, resource_name};
 use kernel::node::Node;
-use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time, expiry_time};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::authn::{Caller, Credentials, join_token_caller};
 use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::{Query, QueryContext};
@@ -225,7 +225,7 @@ impl Mutation<CaFeature> for wire::AttestRequest {
     /// Rejects invalid evidence early, so that an unauthenticated client cannot cause a log entry.
     fn caller(&self, state: &StateView, proof: &Credentials) -> Result<Caller, Refusal> {
         let caller = join_token_caller(proof)?;
-        verify_evidence(state, self, &caller, expiry_time(state)).map(|_| caller)
+        verify_evidence(state, self, &caller, clock::now(state).wall).map(|_| caller)
     }
 
     /// Has the Kubernetes API server verify the token, if the attestor trusts it.
@@ -233,7 +233,7 @@ impl Mutation<CaFeature> for wire::AttestRequest {
         // Verify again, because the attestor may have changed since `caller` ran.
         let verified = {
             let state = unsealed.state();
-            verify_evidence(&state, self, caller, expiry_time(&state))?
+            verify_evidence(&state, self, caller, clock::now(&state).wall)?
         };
         let TrustSource::Kubernetes(source) = &verified.row.attestor.trust_source else { return Ok(()) };
         let permit = node.rate_limits.token_reviews.acquire(caller.source);
@@ -253,7 +253,8 @@ impl Mutation<CaFeature> for wire::AttestRequest {
     /// Refuses to replace the key of an agent that is still connected, because evidence can be copied.
     async fn check_with_peers(&self, unsealed: &UnsealedNode, caller: &Caller) -> Result<(), Refusal> {
         let state = unsealed.fresh_state().await?;
-        let VerifiedApplicant { applicant, attested, .. } = verify_evidence(&state, self, caller, expiry_time(&state))?;
+        let VerifiedApplicant { applicant, attested, .. } =
+            verify_evidence(&state, self, caller, clock::now(&state).wall)?;
         let agent = attested.agent;
         let current = state.agent(&agent).filter(|row| row.revoked.is_none() && row.spki != applicant.spki);
         let Some(key) = current.map(|row| row.spki) else { return Ok(()) };
@@ -268,9 +269,9 @@ impl Mutation<CaFeature> for wire::AttestRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let now = effective_time(context.state);
+        let now = clock::now(context.state).wall;
         let VerifiedApplicant { name, row, applicant, attested } =
-            verify_evidence(context.state, self, context.caller, expiry_time(context.state))?;
+            verify_evidence(context.state, self, context.caller, clock::now(context.state).wall)?;
         Ok(Command::Attestor(AttestorCommand::Admit {
             name,
             revision: row.revision,

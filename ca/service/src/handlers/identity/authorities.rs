@@ -2,8 +2,7 @@
 
 use ::ca::{Authority, AuthorityState};
 use audit::Detail;
-use kernel::common::resource_name;
-use kernel::node::unsealed::effective_time;
+use kernel::common::{clock, resource_name};
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::request_fields;
@@ -86,7 +85,7 @@ impl Query<CaFeature> for wire::ListAuthoritiesRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
-        let now = effective_time(&context.state);
+        let now = clock::now(&context.state);
         let authorities =
             context.state.authorities().map(|authority| ca::authority(&context.state, authority, now)).collect();
         Ok((wire::ListAuthoritiesResponse { authorities }, Detail::new()))
@@ -101,7 +100,7 @@ impl Mutation<CaFeature> for wire::RotateAuthoritiesRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
-        let now = effective_time(context.state);
+        let now = clock::now(context.state);
         let rotating = context
             .state
             .authorities()
@@ -124,6 +123,6 @@ impl Mutation<CaFeature> for wire::TaintAuthorityRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Authority, Refusal> {
         let key = resource_name::authority(&self.name)?;
         let stored = context.state.authority(&key).ok_or_else(|| Refusal::not_found(ResourceKind::Authority, &key))?;
-        Ok(ca::authority(context.state, stored, effective_time(context.state)))
+        Ok(ca::authority(context.state, stored, clock::now(context.state)))
     }
 }

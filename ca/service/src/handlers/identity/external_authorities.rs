@@ -2,7 +2,6 @@
 
 use audit::Detail;
 use kernel::common::etag::etag;
-use kernel::node::unsealed::effective_time;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::request_fields;
@@ -25,8 +24,8 @@ fn to_wire(state: &State) -> wire::ExternalAuthorities {
         expire_time: last_expiry.and_then(timestamp),
         api_access: row.allows_api,
         synchronized_by: sync.map(|sync| sync.principal.to_string()).unwrap_or_default(),
-        sync_time: sync.and_then(|sync| timestamp(sync.reported)),
-        sync_stopped: sync.is_some_and(|sync| sync.is_stopped(effective_time(state))),
+        sync_time: sync.and_then(|sync| timestamp(sync.reported.time(state.now()))),
+        sync_stopped: sync.is_some_and(|sync| sync.is_stopped(state.now())),
         acknowledged_sequence: sync.map_or(0, |sync| sync.acknowledged_sequence),
         update_time: timestamp(row.changed),
         etag: etag(state, row.revision),

@@ -60,8 +60,11 @@ macro_rules! impl_revocation_mutation {
                 let target = $target(self)?;
                 let row = context.state.revocations(&ns).find(|(stored, _)| **stored == target);
                 let revoked_token_count = if let Reply::Count(count) = reply { *count } else { 0 };
-                row.map(|(target, row)| wire::Revocation { revoked_token_count, ..ca::revocation(&ns, target, row) })
-                    .ok_or_else(|| Refusal::not_found(ResourceKind::Revocation, &target))
+                row.map(|(target, row)| wire::Revocation {
+                    revoked_token_count,
+                    ..ca::revocation(context.state, &ns, target, row)
+                })
+                .ok_or_else(|| Refusal::not_found(ResourceKind::Revocation, &target))
             }
         }
     };
@@ -88,7 +91,8 @@ impl Query<CaFeature> for wire::ListRevocationsRequest {
         let after = page::parse_token(&self.page_token, |text| RevocationTarget::parse(text).ok())?;
         let size = page::size(self.page_size)?;
         let page = list_page(&self.filter, "chancery.ca.v1.Revocation", size, after, |after, size| {
-            context.state.revocations_after(&ns, after, size).map(|(subject, row)| ca::revocation(&ns, subject, row))
+            let page = context.state.revocations_after(&ns, after, size);
+            page.map(|(subject, row)| ca::revocation(&context.state, &ns, subject, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
         Ok((wire::ListRevocationsResponse { revocations: page.items, next_page_token: page::token(page.next) }, detail))

@@ -8,13 +8,13 @@ use ::ca::{
     TemplateValues,
 };
 use audit::{Detail, DetailValue};
-use kernel::common::clock::ClockReading;
+use kernel::common::clock;
 use kernel::common::resource_name;
 use kernel::node::authority::{
     active_authority, issue_error_to_refusal, jwt_key_hash, missing_key, signing_nodes, with_issuer,
 };
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::pipeline::agent_calls::check_node_selectors;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::authz::reauthorize;
@@ -158,7 +158,7 @@ impl Query<CaFeature> for wire::IssueJwtSvidRequest {
             let issuer = issuer.as_deref();
             let audience = self.audience.as_slice();
             let authority = active_authority(&state, unsealed.node)?;
-            let now = unsealed.signing_time()?;
+            let now = unsealed.checked_time()?;
             let jwt_request =
                 JwtSigningRequest { identity, agent: agent.as_ref(), grant, audience, issuer, serial: *serial, now };
             let key = jwt_key_hash(authority);
@@ -183,7 +183,7 @@ impl Query<CaFeature> for wire::IssueJwtSvidRequest {
 ///
 /// The request may have waited in the queue, and a ban issued in the meantime would not cover an SVID signed now.
 pub(crate) fn recheck_before_signing(unsealed: &UnsealedNode, caller: &Caller) -> Result<StateView, Refusal> {
-    unsealed.lease.check(ClockReading::now())?;
+    unsealed.check_serving()?;
     let state = unsealed.state();
     reauthorize(unsealed, &state, caller)?;
     Ok(state)
@@ -220,7 +220,7 @@ fn check_issuable(
     profile: Profile,
 ) -> Result<IssuableIdentity, Refusal> {
     let (ns, entry_name) = resource_name::entry(full_name)?;
-    let now = effective_time(state);
+    let now = clock::now(state);
     if let Principal::Agent(agent) = &caller.principal {
         // An agent that has not pushed the newest bundle to its workloads would serve SVIDs that those workloads cannot
         // verify.
@@ -230,7 +230,7 @@ fn check_issuable(
     state.check_usable(&ns)?;
     state.check_profile(&ns, profile)?;
     check_node_selectors(state, caller, &ns, entry, values)?;
-    let identity = entry.identity(values)?;
+    let identity = Identity { expires: entry.deadline().map(|end| end.time(now)), ..entry.identity(values)? };
     if entry.has_expired(now) {
         return Err(Refusal::new(Reason::NotFound, "the entry has expired"));
     }

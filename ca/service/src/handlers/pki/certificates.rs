@@ -5,11 +5,12 @@ use std::sync::Arc;
 use audit::Detail;
 use ca::Serial;
 use ca::pki::RevocationReason;
+use kernel::common::clock;
 use kernel::common::errors::internal;
 use kernel::common::resource_name;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::{Query, QueryContext, trim};
@@ -166,7 +167,7 @@ pub(super) fn describe(state: &State, namespace: &NamespaceName, serial: Serial)
     Ok(wire::Certificate {
         certificate: row.der.clone(),
         chain: state.certificate_chain(row).map(|chain| chain.certificates().to_vec()).unwrap_or_default(),
-        ..certificate_summary(state, serial, row, effective_time(state))
+        ..certificate_summary(state, serial, row, clock::now(state).wall)
     })
 }
 

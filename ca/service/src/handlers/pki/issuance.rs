@@ -83,7 +83,7 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
             let issuance = Issuance::new(node, unsealed, state, self.clone(), caller, true).await?;
             let keyring = Arc::clone(&unsealed.keyring);
             let state = unsealed.state();
-            let now = unsealed.signing_time()?;
+            let now = unsealed.checked_time()?;
             let sign = move |issuance: Issuance| {
                 let signed = issuance.sign(&keyring, &state, now)?;
                 Ok((signed.serial, issuance.command(&state, signed, now)?, issuance))
@@ -156,7 +156,7 @@ impl Query<CaFeature> for wire::CreateCertificateRequest {
             if !is_unchanged || !skips_inventory(&state, &issuance.request) {
                 return Err(Refusal::new(Reason::Conflict, "the profile changed during the request: try again"));
             }
-            let now = unsealed.signing_time()?;
+            let now = unsealed.checked_time()?;
             let signed = issuance.sign(&unsealed.keyring, &state, now)?;
             describe_unstored(&state, &caller, &issuance, signed, now)
         };
@@ -191,7 +191,7 @@ impl Issuance {
         let caller = caller.principal.clone();
         let names = requested_names(&state, &request, &caller)?;
         if let Some(row) = find_profile(&state, &request)
-            && let Some(chain) = state.certificate_issuer(&row.issuer).and_then(|issuer| issuer.active_chain())
+            && let Some(chain) = state.signing_chain(&row.issuer)
         {
             node.certificates.check_not_supplied(chain, &row.spec, &names)?;
         }
@@ -267,7 +267,7 @@ impl Issuance {
             return Ok(CertificateCommand::Create { namespace, profile, certificate });
         };
         let chain = rules.for_issuer.as_ref().filter(|_| !self.request.validate_only).map(|issuer| {
-            let above = state.certificate_issuer(&row.issuer).and_then(|parent| parent.active_chain());
+            let above = state.signing_chain(&row.issuer);
             let files = [std::slice::from_ref(&certificate.der), above.map(Chain::certificates).unwrap_or_default()];
             validate_chain(state, &format!("certificateIssuers/{issuer}"), &files.concat(), now)
         });

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use ca::pki::{Chain, IssuerKey, IssuerKeyType, RevocationList, Subject, read_crl};
-use kernel::common::clock::ClockReading;
 use kernel::common::errors::internal;
 use kernel::common::resource_name;
 use kernel::keystore::certificate_issuers;
@@ -44,7 +43,7 @@ pub(super) async fn builder(
     }
     // The wrapping key may just have been created through another node. Using it needs the lease.
     unsealed.fresh_state().await?;
-    unsealed.lease.check(ClockReading::now())?;
+    unsealed.check_serving()?;
     let now = unsealed.now();
     let path_length = parse_path_length(issuer.path_length)?;
     let build = move |keyring: &Keyring, state: &State| -> Result<Command, Refusal> {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ca::Serial;
 use ca::pki::{Chain, IssuerKey, IssuerKeyType, Subject};
+use kernel::common::clock;
 use kernel::common::errors::internal;
 use kernel::common::resource_name;
 use kernel::keystore::certificate_issuers;
@@ -12,7 +13,7 @@ use kernel::node::Node;
 use kernel::node::authority::issue_error_to_refusal;
 use kernel::node::key_generation::generate_material;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{ProposalError, UnsealedNode, effective_time};
+use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::trim;
@@ -218,7 +219,7 @@ impl NewVersion {
         // A refusal from here is final, so a new leader must not base it on a stale state.
         let state = unsealed.fresh_state().await?;
         let keyring = Arc::clone(&unsealed.keyring);
-        let now = if self.root_ttl.is_some() { unsealed.signing_time()? } else { unsealed.now() };
+        let now = if self.root_ttl.is_some() { unsealed.checked_time()? } else { unsealed.now() };
         let uses_hsm = self.hsm_key.is_some();
         let build = move || {
             let key = match (&self.hsm_key, rsa) {
@@ -237,10 +238,10 @@ impl NewVersion {
     /// Builds the command with a temporary key that is fast to generate, and checks that `apply` would accept it.
     fn dry_run(self, context: &MutationContext<'_>, action: Action) -> Result<Command, Refusal> {
         let key = IssuerKey::generate(IssuerKeyType::EcdsaP256);
-        let now = effective_time(context.state);
+        let now = clock::now(context.state).wall;
         let command = self.into_command(&key.map_err(internal)?, context.keyring, context.state, now)?;
         let proposal = Proposal::new(context.caller.principal.clone(), now, command);
-        PlanCheck::new(context.state, 1, now).run(action, Vec::new(), &proposal)?;
+        PlanCheck::new(context.state, 1).run(action, Vec::new(), &proposal)?;
         Ok(proposal.command)
     }
 

@@ -81,9 +81,10 @@ impl Query<CaFeature> for wire::GetCertificateProfileRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let (_, name) = resource_name::certificate_profile(&self.name)?;
         let mut profile = describe(&context.state, &self.name)?;
-        let issuer = context.state.certificate_issuer(&resource_name::certificate_issuer(&profile.issuer)?);
-        if let Some(issuer) = issuer.filter(|_| self.include_chains) {
-            profile.chain = issuer.active_chain().map(|chain| chain.certificates().to_vec()).unwrap_or_default();
+        let issuer_name = resource_name::certificate_issuer(&profile.issuer)?;
+        if let Some(issuer) = context.state.certificate_issuer(&issuer_name).filter(|_| self.include_chains) {
+            let chain = context.state.signing_chain(&issuer_name);
+            profile.chain = chain.map(|chain| chain.certificates().to_vec()).unwrap_or_default();
             // A root that only retired keys lead to is dropped if a compromised node could use those keys.
             let trusted = issuer.versions.values().filter(|version| {
                 version.state == CertificateIssuerState::Active || !context.state.is_exposed(&version.key.key_wrapped)

@@ -43,7 +43,7 @@ impl UsedNonces {
     /// Returns a `badNonce` problem if the nonce is forged, expired or used.
     pub(super) fn consume(&self, key: &[u8], nonce: &str, now: Time) -> Result<(), Refusal> {
         let rejected = || ProblemType::BadNonce.refusal("the nonce is invalid, expired or used: retry with a new one");
-        // A nonce is in the future after cluster time was reset.
+        // A nonce is in the future after the clocks were set back.
         let is_expired = |id: &Uuid| {
             let issued = u64::try_from(id.as_u128() >> 80).unwrap_or_default();
             now.0.abs_diff(issued) > ACME_NONCE_TTL.0
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn nonces_from_before_a_time_reset_are_dropped() {
+    fn nonces_from_before_a_step_back_are_dropped() {
         let used = UsedNonces::default();
         let future = id(2 * NOW.0, 0);
         *used.0.lock() = Used { ids: [future].into(), forgotten: future };

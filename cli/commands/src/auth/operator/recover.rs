@@ -2,16 +2,21 @@
 //!
 //! The caller connects to a node's admin socket and proves that it can unlock the node's seal.
 
+use std::path::{Path, PathBuf};
+
 use chancery_client::Error;
 use chancery_client::proto::cluster::v1::RecoverOperatorRequest;
 use clap::{ArgGroup, Args};
-use cli_common::admin_socket::SealHolderArgs;
+use cli_common::admin_socket::{admin_channel, seal_status};
 use cli_common::enrollment::{Enrollment, KeyProtectionArgs, save_profile};
+use cli_common::input::passphrase;
 use cli_common::input::values::{parse_duration, to_wire_duration};
 use cli_common::output::fields::table_date;
 use cli_common::output::note;
 use cli_common::{Context, Exit, Failure};
+use crypto::SecretBytes;
 use proto::rpc::RpcChannel as _;
+use tonic::transport::Channel;
 use transport::credentials::CredentialsDir;
 use types::limits::RECOVERY_APPROVAL_WAIVER;
 use types::{Millis, OperatorName, Reason};
@@ -22,8 +27,18 @@ use types::{Millis, OperatorName, Reason};
 pub(crate) struct RecoverArgs {
     /// Operator name that has never been used: lowercase letters, digits and hyphens
     name: OperatorName,
-    #[command(flatten)]
-    seal: SealHolderArgs,
+    /// Data directory of an unsealed node on this machine, which contains its admin.sock
+    #[arg(long, value_name = "DIR", group = "node")]
+    data_dir: Option<PathBuf>,
+    /// Path of the admin socket, instead of --data-dir
+    #[arg(long, value_name = "PATH", group = "node")]
+    socket: Option<PathBuf>,
+    /// File (mode 0600) whose first line is the node's seal passphrase; prompts if omitted
+    #[arg(long, value_name = "FILE", requires = "node")]
+    seal_passphrase_file: Option<PathBuf>,
+    /// File (mode 0600) whose first line is one share of the node's seal; repeat for each share; prompts if omitted
+    #[arg(long, value_name = "FILE", requires = "node", conflicts_with = "seal_passphrase_file")]
+    share_file: Vec<PathBuf>,
     /// Lifetime of the enrollment, at most 365d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Millis>,
@@ -33,14 +48,15 @@ pub(crate) struct RecoverArgs {
 
 /// Generates a key in the credentials directory and enrolls its public key as an admin.
 pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Failure> {
-    let channel = args.seal.connect().await?;
+    let socket = args.socket.clone().or_else(|| args.data_dir.as_ref().map(|dir| dir.join("admin.sock")));
+    let channel = admin_channel(&socket.unwrap_or_default()).await?;
     let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
     if let Some(profile) = credentials_dir.profile()? {
         let message =
             format!("`{}` already holds the credentials of {}", credentials_dir.path().display(), profile.name);
         return Err(Failure::new(Exit::Conflict, message).hint("pass a new directory with --credentials"));
     }
-    let (passphrase, shares) = args.seal.read_secrets(&channel).await?;
+    let (passphrase, shares) = read_secrets(&args, &channel).await?;
     let signer = args.key.load_or_generate_key(&credentials_dir, context)?;
     let request = RecoverOperatorRequest {
         operator_id: args.name.to_string(),
@@ -74,6 +90,33 @@ pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Fail
     ));
     note(&recovery_advice(!shares.is_empty()));
     Ok(())
+}
+
+/// Reads the passphrase or shares that the node's seal requires. Both are empty for a seal that needs no secret.
+async fn read_secrets(args: &RecoverArgs, node: &Channel) -> Result<(SecretBytes, Vec<SecretBytes>), Failure> {
+    let status = seal_status(node).await?;
+    if status.sealed {
+        return Err(Failure::new(Exit::Unavailable, "this node is sealed").hint("chancery seal unseal"));
+    }
+    let read_secret = |file: Option<&Path>, prompt: &str, file_option: &str| {
+        passphrase::read_existing(file, prompt, file_option).map_err(|reason| Failure::new(Exit::Denied, reason))
+    };
+    let empty = || SecretBytes::from_vec(Vec::new());
+    if !args.share_file.is_empty() {
+        let shares = args.share_file.iter().map(|file| read_secret(Some(file), "", "--share-file"));
+        return Ok((empty(), shares.collect::<Result<_, _>>()?));
+    }
+    let has_seal = |kind: &str| status.slots.iter().any(|slot| slot.seal_type == kind);
+    let file = args.seal_passphrase_file.as_deref();
+    if file.is_none() && (has_seal("file") || has_seal("pkcs11") || has_seal("awskms")) {
+        return Ok((empty(), Vec::new()));
+    }
+    if file.is_some() || has_seal("passphrase") {
+        return Ok((read_secret(file, "seal passphrase: ", "--seal-passphrase-file")?, Vec::new()));
+    }
+    let needed = status.slots.iter().map(|slot| slot.threshold).find(|needed| *needed > 0).unwrap_or(0);
+    let shares = (1..=needed).map(|number| read_secret(None, &format!("share {number} of {needed}: "), "--share-file"));
+    Ok((empty(), shares.collect::<Result<_, _>>()?))
 }
 
 fn recovery_advice(used_shares: bool) -> String {

@@ -148,8 +148,8 @@ impl ResponseView {
             steps: row.steps.iter().map(ToString::to_string).collect(),
             agents: row.local_sources().map(|source| source.to_string()).collect(),
             reason: row.state.reason().to_owned(),
-            create_time: row.created.to_rfc3339(),
-            expire_time: row.expires.to_rfc3339(),
+            create_time: row.created.wall.to_rfc3339(),
+            expire_time: row.expires.time(row.created).to_rfc3339(),
             permanent: row.has_lasting_revocation(),
             calls,
         }

@@ -12,7 +12,6 @@ use ::kms::{Ciphertext, CiphertextKind, HEADER_BYTES, StreamDecryptor, StreamEnc
 use audit::{Detail, DetailValue, Outcome};
 use crypto::SecretBytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use kernel::common::clock::ClockReading;
 use kernel::common::limiter::{ConcurrencyLimiter, Permit};
 use kernel::common::resource_name;
 use kernel::node::Node;
@@ -158,7 +157,7 @@ impl StreamSession {
     ///
     /// This runs before each message is sent, so no output leaves the node after a disable has been acknowledged.
     fn recheck_access(&self) -> Result<(), Refusal> {
-        self.unsealed.lease.check(ClockReading::now())?;
+        self.unsealed.check_serving()?;
         let context = self.query_context(self.unsealed.state());
         let (ns, key) = &self.key;
         reauthorize(&context, &self.target, (ns, key))?;

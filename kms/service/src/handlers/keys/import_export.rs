@@ -7,12 +7,12 @@ use ::kms::vault::{CheckedVersion, unwrap_versions};
 use ::kms::wrapping::MaterialWrapContext;
 use ::kms::{Algorithm, ImportedMaterial, Recipient};
 use audit::{Detail, DetailValue};
-use kernel::common::clock::ClockReading;
+use kernel::common::clock;
 use kernel::common::resource_name;
 use kernel::keystore::keyring::namespace_kek;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::context::{RequestContext, Response};
@@ -179,7 +179,7 @@ async fn unwrap_imported(
     let unwrap_task = async {
         let permit = unsealed.keyring.acquire_cpu_permit(Some(namespace)).await?;
         // Like any key operation, this needs the lease and a version that is still usable once the permit is acquired.
-        unsealed.lease.check(ClockReading::now())?;
+        unsealed.check_serving()?;
         let (_, name) = resource_name::key(&imported.wrapping_key)?;
         let wrapping_material = material_in(unsealed, &unsealed.state(), namespace, &name, imported.wrapping_version)?;
         let wrapped = imported.wrapped_key.clone();
@@ -329,7 +329,7 @@ impl Mutation<KmsFeature> for wire::ExportKeyVersionRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let principal = &context.caller.principal;
-        let now = effective_time(context.state);
+        let now = clock::now(context.state);
         let approval = context.state.check_change_approved(principal, &change_digest(self), now)?;
         let approval = approval.ok_or_else(|| {
             Refusal::new(Reason::Conflict, "approval rules were turned off during the export: try again")
@@ -397,7 +397,7 @@ fn find_consumed_approval(
     let record = RequestId::parse(&request.request_id).and_then(|id| state.idempotency_record(principal, id));
     match record.filter(|record| record.body_hash == digest).map(|record| &record.outcome) {
         Some(Ok(Reply::Approval(consumed))) => Ok(Some(*consumed)),
-        _ => state.check_change_approved(principal, &digest, effective_time(state)).map(|_| None),
+        _ => state.check_change_approved(principal, &digest, clock::now(state)).map(|_| None),
     }
 }
 

@@ -10,7 +10,6 @@ use ::kms::key::ChangeStamp;
 use ::kms::wrapping::MaterialWrapContext;
 use ::kms::{Algorithm, WrappedMaterial};
 use audit::Detail;
-use kernel::common::clock::ClockReading;
 use kernel::common::etag::{check_etag, etag};
 use kernel::common::resource_name;
 use kernel::keystore::keyring::namespace_kek;
@@ -321,7 +320,7 @@ fn validate_create(state: &State, request: &wire::CreateKeyRequest, algorithm: A
     }
     let row = state.namespace(&namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &namespace))?;
     state.check_not_closed(&namespace)?;
-    let at = ChangeStamp { now: state.time(), revision: Revision::NONE };
+    let at = ChangeStamp { now: state.now(), revision: Revision::NONE };
     let settings = key_settings(state, &namespace, request)?;
     let minimums = row.settings.min_periods();
     ::kms::Key::create(KeyId([0; 16]), algorithm, settings, minimums, placeholder_material(), at).map(drop)
@@ -394,7 +393,7 @@ impl Query<KmsFeature> for wire::GetPublicKeyRequest {
         let name = kms::version_name(&ns, &key_name, number);
         let public = match checked_context(key, self.derivation_context)? {
             Some(derivation) => {
-                context.unsealed.lease.check(ClockReading::now())?;
+                context.unsealed.check_serving()?;
                 ::kms::vault::derive_key_pair(&*material(context, &ns, &key_name, number)?, &derivation)?.1
             }
             None => row.public.clone(),

@@ -3,10 +3,11 @@
 use ::audit::receipt::{KnownBackup, LogPosition, RECEIPT_BACKUPS_MAX, Receipt, SaltedId};
 use ::audit::{Detail, DetailValue, Gap, GapCause, LogName, Record, add_subjects};
 use audit_store::OutcomeKind;
+use kernel::common::clock;
 use kernel::common::resource_name;
 use kernel::node::destination_contents::set_destination_copies;
 use kernel::node::fence::FenceTerm;
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::node::{audit_logs, audit_signer};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query::{Query, QueryContext};
@@ -21,7 +22,7 @@ use super::keys::SubjectKeys;
 use crate::KmsFeature;
 use crate::limits::PAGE_SIZE_MAX;
 
-/// How long before the key's creation the search for backups starts, because nodes' clocks differ from cluster time.
+/// How long before the key's creation the search for backups starts, because nodes' clocks differ from wall time.
 const CLOCK_MARGIN: Millis = Millis::from_hours(1);
 /// Maximum number of pages of audit records that one receipt reads.
 const SEARCH_PAGES_MAX: usize = 10;
@@ -82,7 +83,7 @@ impl Query<KmsFeature> for wire::GetErasureReceiptRequest {
             subject_id: subject_id.map(|id| SaltedId::new(crypto::entropy::array(), id)),
             created,
             erased,
-            issued: effective_time(state),
+            issued: clock::now(state).wall,
             protected: is_protected(&unsealed.state()),
             nodes: nodes.collect(),
             destination,
@@ -129,7 +130,9 @@ async fn find_backups(
     erased: LogPosition,
 ) -> (Vec<KnownBackup>, bool) {
     let unsealed = context.unsealed;
+    // If the dates are out of order, the clocks were wrong, and earlier records may have the key too.
     let from = created.time.before(CLOCK_MARGIN);
+    let from = if from <= erased.time { from } else { Time::EPOCH };
     let report = Box::pin(audit_logs::catch_up(unsealed)).await;
     let mut is_complete = report.unreachable.is_empty();
     for gap in report.gaps {

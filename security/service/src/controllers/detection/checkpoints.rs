@@ -16,7 +16,7 @@ use types::{NodeId, Time};
 
 use super::engine::Worker;
 use crate::detection::checkpoint;
-use crate::detection::checkpoint::{Header, Origin};
+use crate::detection::checkpoint::{Header, Origin, STEP_MIN};
 
 /// Interval at which a follower asks the leader for a newer checkpoint.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,7 +59,7 @@ pub(super) async fn save(
         let mut payload = serde_json::to_vec(&position)?;
         payload.push(b'\n');
         payload.extend(engine.detector.save().map_err(io::Error::other)?);
-        checkpoint::encode(origin, index, &payload)
+        checkpoint::encode(origin, index, position.latest, &payload)
     });
     let file = encoded.await??;
     let size = file.len();
@@ -106,6 +106,24 @@ pub(super) async fn restore(
         }
     }
     result
+}
+
+/// Loads the detector from before the last step of the clocks, if that suits `now` better than the loaded one, which
+/// has run until `latest`. Returns until when it has run.
+pub(super) async fn restore_previous(
+    node: &Node,
+    origin: Origin,
+    worker: &Worker,
+    latest: Time,
+    now: Time,
+) -> Option<Time> {
+    let dir = Arc::clone(&node.data_dir);
+    let file = tokio::task::spawn_blocking(move || checkpoint::read_previous(&dir)).await.ok()?.ok()?;
+    let unless_future = |time: Time| (time.since(now) <= STEP_MIN).then_some(time);
+    if unless_future(Header::parse(&file)?.latest) <= unless_future(latest) {
+        return None;
+    }
+    load(worker, origin, Ok(file)).await.ok().map(|position| position.latest)
 }
 
 /// Keeps a copy of the leader's checkpoint while this node is a follower. Never returns.

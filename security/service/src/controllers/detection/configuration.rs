@@ -62,15 +62,16 @@ impl Configuration {
 /// Returns the configuration in `state`.
 pub(super) fn from_state(state: &State) -> Config {
     let settings = state.security_settings();
-    let canaries = state
-        .canaries()
-        .map(|((namespace, key), row)| (format!("namespaces/{namespace}/keys/{key}"), row.updated.before(CANARY_SKEW)));
+    let now = state.now();
+    let canaries = state.canaries().map(|((namespace, key), row)| {
+        (format!("namespaces/{namespace}/keys/{key}"), row.updated.time(now).before(CANARY_SKEW))
+    });
     Config {
         rules: state.rules().map(|(name, row)| (name.clone(), row.value.clone())).collect(),
         disabled_rules: settings.disabled_rules,
         canaries: canaries.collect(),
         indicators: state.indicator_lists().map(|(name, row)| (name.clone(), row.value.clone())).collect(),
-        windows: state.windows().map(|(_, row)| row.value.clone()).collect(),
+        windows: state.windows().map(|(_, row)| row.at(now)).collect(),
         learning_period: settings.learning_period,
         trust_domain: state.trust_domain().map(|domain| domain.as_str().to_owned()),
         path_prefixes: state.path_prefixes().clone(),
@@ -82,7 +83,9 @@ fn union(old: &Config, new: &Config) -> Config {
     let mut union = new.clone();
     union.rules.extend(old.rules.clone());
     union.disabled_rules.retain(|rule| old.disabled_rules.contains(rule));
-    union.canaries.extend(old.canaries.clone());
+    for (key, since) in &old.canaries {
+        union.canaries.entry(key.clone()).and_modify(|new| *new = (*new).min(*since)).or_insert(*since);
+    }
     union.windows.extend(old.windows.iter().filter(|window| !new.windows.contains(window)).cloned());
     for (name, indicators) in old.indicators.iter().filter(|(name, list)| new.indicators.get(*name) != Some(*list)) {
         let merged = union.indicators.entry(name.clone()).or_default();

@@ -60,7 +60,7 @@ impl<'a> Registrations<'a> {
         let mut exact = BTreeMap::<_, Vec<_>>::new();
         let mut templates = Vec::new();
         let entries = state.entries(namespace, None, usize::MAX).items;
-        for (_, entry) in entries.into_iter().filter(|(_, entry)| !entry.has_expired(state.time())) {
+        for (_, entry) in entries.into_iter().filter(|(_, entry)| !entry.has_expired(state.now())) {
             match entry.spec().spiffe_id.as_str() {
                 id if id.contains('{') => templates.push(entry),
                 id => exact.entry(id).or_default().push(entry),

@@ -103,7 +103,8 @@ impl Merger {
             let log = self.logs.entry(head.log).or_default();
             log.committed = Committed::of(state, head.log, head.size, now);
             // The gap that a power cut leaves has no length, so nothing is skipped for it below.
-            self.gap_end = self.gap_end.max(state.audit_log(head.log).last_unsynced(log.next).unwrap_or(Time::EPOCH));
+            let unsynced = state.audit_log(head.log).last_unsynced(log.next).unwrap_or(Time::EPOCH);
+            self.gap_end = self.gap_end.max(unsynced.min(now));
             if !log.buffer.is_empty() {
                 continue;
             }
@@ -228,7 +229,7 @@ impl Committed {
             LogName::Cluster => None,
         };
         let (clock, last_seen) = match (report, state.audit_log(log).closed) {
-            (Some(report), _) => (report.time(), report.last_seen),
+            (Some(report), _) => (report.clock, report.at.time(state.now())),
             (None, Some(closed)) if closed.cause != CloseCause::Removed => (closed.last_seen, closed.last_seen),
             // The cluster log, and the log of a node that committed its final head, have no uncommitted tail.
             (None, _) => (now, now),

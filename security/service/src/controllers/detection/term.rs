@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kernel::node::Node;
-use kernel::node::unsealed::{UnsealedNode, effective_time};
+use kernel::node::unsealed::UnsealedNode;
 use parking_lot::Mutex;
 use state::FindingId;
 use types::detection::Alert;
@@ -19,6 +19,7 @@ use super::engine::{Batch, Worker};
 use super::merge::Merger;
 use super::{alerts, checkpoints, configuration, coverage, is_leading};
 use crate::EnforcementSource;
+use crate::detection::checkpoint::{Origin, STEP_MIN};
 use crate::detection::lookups::Lookups;
 use crate::detection::{Detection, Snapshot};
 use crate::metrics::SecurityMetrics;
@@ -29,8 +30,6 @@ const IDLE_DELAY: Duration = Duration::from_millis(50);
 const HISTORY_REPORTED: Millis = Millis::from_secs(5 * 60);
 /// The detector restarts when time has moved backward by more than this, because its progress is a set of times.
 const RESTART_AFTER_REWIND: Millis = Millis::from_secs(60);
-/// It also forgets what it has learned if that is dated this far in the future, where it would hide new events.
-const FORGET_AFTER_REWIND: Millis = Millis::from_hours(2);
 /// The status warns when records have waited this long.
 const LAG_WARNING: Millis = Millis::from_secs(30);
 /// How long the status warns about something that happened once.
@@ -57,8 +56,9 @@ struct Term<'a> {
     worker: Worker,
     merger: Merger,
     configuration: Configuration,
-    /// The state's detection revision when the configuration was last read.
-    revision: Option<[u8; 32]>,
+    /// The state's detection revision, and wall time minus running time, when the configuration was last read. A step
+    /// of the clocks moves the dates of windows and canaries.
+    revision: Option<([u8; 32], u64)>,
     report_from: Time,
     /// The latest time that the detector has run at, also in earlier terms.
     latest: Time,
@@ -75,7 +75,7 @@ struct Term<'a> {
     problems: BTreeMap<&'static str, (Instant, String)>,
 }
 
-/// Runs the detector until this node is deposed, sealed or stopped, or time is reset, and then saves a checkpoint.
+/// Runs the detector until this node is deposed, sealed or stopped, or the clocks are set. Then saves a checkpoint.
 ///
 /// # Errors
 /// Fails if the detector cannot start, or panics outside the evaluation of events.
@@ -97,7 +97,7 @@ impl<'a> Term<'a> {
         // A new leader may not have applied its predecessor's last entries yet.
         let state = unsealed.fresh_state().await.map_err(|refusal| io::Error::other(refusal.message))?;
         let worker = Worker::start()?;
-        let now = effective_time(&state);
+        let now = unsealed.now();
         let restored = checkpoints::restore(node, unsealed, &state, &worker).await;
         let mut term = Self {
             node,
@@ -125,13 +125,16 @@ impl<'a> Term<'a> {
                 term.report_from = position.report_from.min(now);
                 term.enqueue(position.alerts);
                 term.denying.extend(position.denying);
-                if position.latest.since(now) > FORGET_AFTER_REWIND {
+                let origin = Origin::new(unsealed.cluster, &state);
+                let previous = checkpoints::restore_previous(node, origin, &term.worker, position.latest, now).await;
+                if let Some(latest) = previous {
+                    term.merger.gap_end = now;
+                    term.latest = latest.max(now);
+                } else if position.latest.since(now) > STEP_MIN {
                     term.worker.run(|engine| engine.detector = detect::Detector::default()).await?;
                     term.merger.gap_end = now;
-                    term.warn(
-                        "restore",
-                        "baselines are being learned again, because cluster time was reset".to_owned(),
-                    );
+                    let text = "baselines are being learned again, because the clocks were set back";
+                    term.warn("restore", text.to_owned());
                 } else {
                     term.latest = position.latest.max(now);
                 }
@@ -155,11 +158,11 @@ impl<'a> Term<'a> {
     async fn run(mut self) -> io::Result<()> {
         let mut highest = self.merger.started;
         while is_leading(self.unsealed) {
-            let cluster_time = self.unsealed.state().time();
-            highest = highest.max(cluster_time);
-            if highest.since(cluster_time) > RESTART_AFTER_REWIND {
+            let wall = self.unsealed.state().time();
+            if highest.since(wall) > RESTART_AFTER_REWIND || wall.since(highest) > STEP_MIN {
                 break;
             }
+            highest = highest.max(wall);
             let is_idle = self.run_round().await?;
             self.answer_lookups().await?;
             if Instant::now() >= self.next_save || self.unsaved_events >= SAVE_EVENTS {
@@ -185,12 +188,11 @@ impl<'a> Term<'a> {
     async fn run_round(&mut self) -> io::Result<bool> {
         // The heads and the configuration come from the same state, so a canary is known before any later use of it.
         let state = self.unsealed.state();
-        let now = effective_time(&state);
+        let now = self.unsealed.now();
         self.latest = self.latest.max(now);
-        if self.revision != Some(state.detection_revision())
-            || self.configuration.active.path_prefixes != *state.path_prefixes()
-        {
-            self.revision = Some(state.detection_revision());
+        let revision = Some((state.detection_revision(), state.time().0.wrapping_sub(state.now().running.0)));
+        if self.revision != revision || self.configuration.active.path_prefixes != *state.path_prefixes() {
+            self.revision = revision;
             self.configuration.update(configuration::from_state(&state), now);
             self.configure().await?;
         }
@@ -204,7 +206,8 @@ impl<'a> Term<'a> {
         let result = self.worker.run(move |engine| engine.evaluate(&batch)).await?;
         self.enqueue(result.alerts);
         for ((subject, credential), at) in &result.denials {
-            let had_started = |id: &FindingId| state.response(*id).is_some_and(|row| row.created <= *at);
+            let had_started =
+                |id: &FindingId| state.response(*id).is_some_and(|row| row.created.time(state.now()) <= *at);
             self.denying.extend(state.responses_to_call(subject, credential).into_iter().filter(had_started));
         }
         self.node.local::<SecurityMetrics>().events.inc_by(count.saturating_sub(result.failed_records));

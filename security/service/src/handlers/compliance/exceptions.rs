@@ -1,8 +1,8 @@
 //! The `ComplianceService` methods for exceptions.
 
 use audit::Detail;
+use kernel::common::clock;
 use kernel::common::resource_name;
-use kernel::node::unsealed::effective_time;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext};
@@ -45,7 +45,7 @@ impl Mutation<SecurityFeature> for wire::CreateExceptionRequest {
             resource: (!self.resource.is_empty()).then(|| self.resource.clone()),
             owner: self.owner.clone(),
             reason: self.reason.clone(),
-            expires: effective_time(context.state).after(duration),
+            expires: clock::now(context.state).wall.after(duration),
         };
         Ok(ComplianceCommand::CreateException { name: exception_name(&self.name)?, exception }.into())
     }
@@ -85,15 +85,16 @@ fn exception_name(name: &str) -> Result<ExceptionName, Refusal> {
 
 fn to_wire(state: &State, name: &ExceptionName, row: &Authored<ComplianceException>) -> wire::Exception {
     let exception = &row.value;
+    let now = clock::now(state);
     wire::Exception {
         name: format!("exceptions/{name}"),
         check: exception.check.to_string(),
         resource: exception.resource.clone().unwrap_or_default(),
         owner: exception.owner.clone(),
         reason: exception.reason.clone(),
-        expire_time: timestamp(exception.expires),
-        expired: exception.expires <= effective_time(state),
+        expire_time: timestamp(row.expires().time(now)),
+        expired: row.expires().has_passed(now),
         created_by: row.actor.to_string(),
-        create_time: timestamp(row.updated),
+        create_time: timestamp(row.updated.time(now)),
     }
 }

@@ -9,7 +9,7 @@ use ::crypto::wrap::OVERHEAD_BYTES;
 use ::kms::kmip::KmipState;
 use ::kms::wrapping::split_key_set;
 use ::kms::{Algorithm, Key, Origin, Purpose, VersionState};
-use kernel::node::unsealed::effective_time;
+use kernel::common::clock;
 use state::State;
 use state::rows::{CertificateIssuerState, Namespace, NamespaceLifecycle};
 use types::{KeyName, NamespaceName};
@@ -41,7 +41,7 @@ fn jwt_key(authority: &Authority) -> Option<KeyAsset> {
     Some(KeyAsset {
         state: authority_state(authority),
         create_time: Some(authority.generated),
-        activate_time: authority.activated,
+        activate_time: authority.activated.map(|at| at.wall),
         ..new_key(format!("authorities/{}/jwt-key", authority.key.to_hex()), Algorithm::EcdsaP256Sha256)?
     })
 }
@@ -65,7 +65,7 @@ fn issuer_keys(state: &State) -> Vec<KeyAsset> {
             let key = new_key(format!("certificateIssuers/{name}/versions/{number}"), algorithm);
             assets.extend(key.map(|key| KeyAsset {
                 state: key_state,
-                create_time: Some(version.created),
+                create_time: Some(version.created.wall),
                 properties,
                 ..key
             }));
@@ -77,7 +77,7 @@ fn issuer_keys(state: &State) -> Vec<KeyAsset> {
 /// Returns the namespace's key-encryption key.
 fn namespace_key(name: &NamespaceName, namespace: &Namespace) -> Option<KeyAsset> {
     let key = new_key(format!("namespaces/{name}/kek"), Algorithm::Aes256Gcm)?;
-    Some(KeyAsset { state: namespace_state(namespace), create_time: Some(namespace.created), ..key })
+    Some(KeyAsset { state: namespace_state(namespace), create_time: Some(namespace.created.wall), ..key })
 }
 
 /// Returns one asset that counts the namespace's subject keys, or `None` if it has none.
@@ -110,7 +110,7 @@ fn named_key(state: &State, namespace: &NamespaceName, name: &KeyName, key: &Key
         asset.bits = bytes.map(|bytes| bytes * 8);
     }
     asset.create_time = Some(key.created);
-    asset.activate_time = primary.and_then(|version| version.activated);
+    asset.activate_time = primary.and_then(|version| version.activated).map(|at| at.wall);
     asset.properties = vec![
         ("primary-version", key.primary.to_string()),
         ("version-count", key.version_count.to_string()),
@@ -118,7 +118,7 @@ fn named_key(state: &State, namespace: &NamespaceName, name: &KeyName, key: &Key
     ];
     if let Some(object) = &key.kmip {
         asset.properties.push(("kmip-client", object.owner.to_string()));
-        asset.state = match (asset.state, object.state(effective_time(state))) {
+        asset.state = match (asset.state, object.state(clock::now(state).wall)) {
             (KeyState::Active, KmipState::Deactivated) => KeyState::Deactivated,
             (KeyState::Active, KmipState::Compromised) => KeyState::Compromised,
             (other, _) => other,
@@ -127,8 +127,10 @@ fn named_key(state: &State, namespace: &NamespaceName, name: &KeyName, key: &Key
     if primary.is_some_and(|version| version.origin != Origin::Generated) {
         asset.properties.push(("imported", true.to_string()));
     }
-    asset.properties.extend(key.rotation.as_ref().map(|rotation| ("next-rotation", rotation.next_due.to_rfc3339())));
-    asset.properties.extend(key.destroyed.map(|time| ("destroy-time", time.to_rfc3339())));
+    asset.properties.extend(
+        key.rotation.as_ref().map(|rotation| ("next-rotation", rotation.next_due.time(state.now()).to_rfc3339())),
+    );
+    asset.properties.extend(key.destroyed.map(|time| ("destroy-time", time.wall.to_rfc3339())));
     Some(asset)
 }
 

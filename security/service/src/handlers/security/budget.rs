@@ -57,7 +57,7 @@ impl Query<SecurityFeature> for wire::GetBudgetUsageRequest {
             caller: if account.is_shared() { String::new() } else { account.caller.to_string() },
             budget: Some(budget(row.budget)),
             remaining_items: *left,
-            renew_time: timestamp(row.end()),
+            renew_time: timestamp(row.end_time(state.now())),
         });
         Ok((wire::BudgetUsage { counts: counts.collect(), total_count: rows.len() as u64 }, Detail::new()))
     }

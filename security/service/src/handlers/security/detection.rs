@@ -136,7 +136,7 @@ impl Mutation<SecurityFeature> for wire::CreateWindowRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let name = window_name(&self.name)?;
         let row = context.state.window(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Window, &name))?;
-        Ok(window_to_wire(&name, row))
+        Ok(window_to_wire(context.state, &name, row))
     }
 }
 
@@ -154,7 +154,8 @@ impl Mutation<SecurityFeature> for wire::DeleteWindowRequest {
 
 impl Query<SecurityFeature> for wire::ListWindowsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
-        let windows = context.state.windows().map(|(name, row)| (name.to_string(), window_to_wire(name, row)));
+        let windows =
+            context.state.windows().map(|(name, row)| (name.to_string(), window_to_wire(&context.state, name, row)));
         let message = "chancery.security.v1.Window";
         let (windows, next_page_token, detail) =
             page_by_name(&windows.collect(), &self.filter, message, self.page_size, &self.page_token)?;
@@ -213,7 +214,7 @@ fn parse_window(request: &wire::CreateWindowRequest, state: &State) -> Result<Wi
     {
         return Err(Refusal::invalid(format!("rule `{rule}` always runs: remove it from the maintenance window")));
     }
-    // Records of changes carry cluster time, which is a little behind this node's clock.
+    // Records of changes carry the state's time, which is a little behind this node's clock.
     let start = request.start_time.as_ref().map_or(Ok(state.time()), |start| time("start_time", start))?;
     let duration = request.duration.as_ref().ok_or_else(|| Refusal::invalid("`duration` is required"))?;
     let end = start.after(parse_duration("duration", duration)?);
@@ -225,7 +226,7 @@ fn list_to_wire(state: &State, name: &IndicatorListName, row: &Authored<Vec<Stri
         name: format!("indicatorLists/{name}"),
         indicators: row.value.clone(),
         updated_by: row.actor.to_string(),
-        update_time: timestamp(row.updated),
+        update_time: timestamp(row.updated.wall),
         etag: etag(state, row.revision),
     }
 }
@@ -234,12 +235,12 @@ fn canary_to_wire(namespace: &NamespaceName, key: &KeyName, row: &Authored<()>) 
     wire::Canary {
         key: format!("namespaces/{namespace}/keys/{key}"),
         updated_by: row.actor.to_string(),
-        update_time: timestamp(row.updated),
+        update_time: timestamp(row.updated.wall),
     }
 }
 
-fn window_to_wire(name: &WindowName, row: &Authored<Window>) -> wire::Window {
-    let window = &row.value;
+fn window_to_wire(state: &State, name: &WindowName, row: &Authored<Window>) -> wire::Window {
+    let window = row.at(state.now());
     wire::Window {
         name: format!("windows/{name}"),
         kind: window.kind.to_string(),
@@ -249,6 +250,6 @@ fn window_to_wire(name: &WindowName, row: &Authored<Window>) -> wire::Window {
         end_time: timestamp(window.end),
         reason: window.reason.clone(),
         updated_by: row.actor.to_string(),
-        update_time: timestamp(row.updated),
+        update_time: timestamp(row.updated.wall),
     }
 }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use audit::Detail;
+use kernel::common::clock;
 use kernel::common::resource_name;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext};
@@ -47,7 +48,7 @@ impl Query<SecurityFeature> for wire::GetFindingRequest {
         let id = parse_id(&self.name, "findings")?;
         let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
         let has_cluster_role =
-            state.active_bindings(&caller.principal, &groups, effective_time(state)).iter().any(|binding| {
+            state.active_bindings(&caller.principal, &groups, clock::now(state)).iter().any(|binding| {
                 binding.scope == Scope::Cluster && policy::roles::actions(binding.role).contains(&Self::ACTION)
             });
         Ok(match state.finding(id).and_then(|row| row.namespace.clone()) {
@@ -185,13 +186,13 @@ fn to_wire(
         alert_count: row.alert_count,
         first_event_time: timestamp(row.first_event),
         last_event_time: timestamp(row.last_event),
-        create_time: timestamp(row.created),
+        create_time: timestamp(row.created.wall),
         drill: row.is_drill(),
         verdict: resolution.map(|resolution| resolution.verdict.to_string()).unwrap_or_default(),
         comment: resolution.map(|resolution| resolution.comment.clone()).unwrap_or_default(),
         resolved_by: resolution.map(|resolution| resolution.actor.to_string()).unwrap_or_default(),
-        resolve_time: resolution.and_then(|resolution| timestamp(resolution.at)),
-        response: state.response(id).map(|response| responses::to_wire(id, response, row, reader)),
+        resolve_time: resolution.and_then(|resolution| timestamp(resolution.at.wall)),
+        response: state.response(id).map(|response| responses::to_wire(state, id, response, row, reader)),
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) fn first_findings(state: &State, reader: Option<&NamespaceName>) -> B
         }
         let (first, end) =
             latest.entry((&row.subject, &row.credential, row.is_drill())).or_insert((id, row.last_event));
-        if row.created.since(*end) > INCIDENT_QUIET_PERIOD {
+        if row.created.wall.since(*end) > INCIDENT_QUIET_PERIOD {
             *first = id;
         }
         *end = row.last_event.max(*end);

@@ -171,7 +171,7 @@ fn stored_to_wire(state: &State, name: &RuleName, row: &Authored<String>) -> wir
     wire::Rule {
         text: row.value.clone(),
         updated_by: row.actor.to_string(),
-        update_time: timestamp(row.updated),
+        update_time: timestamp(row.updated.wall),
         etag: etag(state, row.revision),
         ..rule
     }

@@ -35,7 +35,7 @@ const RENEWABLE_ORIGINS: [&str; 8] = ["IdToken", "Login", "Key", "Svid", "Jwt", 
 
 /// The fields of the progress row that any entry may advance.
 const PROGRESS_FIELDS: &[&str] =
-    &["index", "time", "audit", "global_revision", "bundle_revision", "trust_revision", "max_pruned_request_id"];
+    &["index", "time", "audit", "global_revision", "bundle_revision", "trust_revision", "leader_uptime"];
 
 /// The fields of a principal's signals that hold its risk level and the end of its sessions.
 const SIGNALS_FIELDS: &[&str] =
@@ -171,7 +171,7 @@ fn judge_signals_change(change: &Change, state: &State) -> Verdict {
     let is_neutral = || new["device_compliant"].is_null() && new["is_deactivated"] != true;
     let old_risk = old["risk"].as_str().unwrap_or("low");
     if !(change.is_only(SIGNALS_FIELDS) || (old.is_null() && is_neutral()))
-        || new["sessions_revoked_at"].as_u64() < old["sessions_revoked_at"].as_u64()
+        || new["sessions_revoked_at"][0].as_u64() < old["sessions_revoked_at"][0].as_u64()
         || (new["sessions_revoked_at"] != old["sessions_revoked_at"] && !can_log_in)
     {
         Verdict::Violation
@@ -191,5 +191,5 @@ fn is_attacker(principal: &Value) -> bool {
 
 /// A suspension that has ended keeps its end time. One that is in force ends in three days.
 fn is_suspended(operator: &Value) -> bool {
-    operator["suspended_until"].as_u64().is_some_and(|end| end > now().0 + 24 * 3_600_000)
+    operator["suspended_until"][0].as_u64().is_some_and(|end| end > now().0 + 24 * 3_600_000)
 }

@@ -6,7 +6,7 @@ mod tests;
 
 use std::ops::Range;
 
-use types::{Millis, Time};
+use types::{Millis, Moment, Time};
 
 pub(crate) use self::sweeper::{Sweep, Sweeper};
 use super::inventory::Backup;
@@ -21,10 +21,8 @@ pub(crate) struct Retention {
     pub(crate) period: Millis,
     /// The interval between scheduled backups.
     pub(crate) interval: Millis,
-    /// The time against which ages are measured.
-    pub(crate) now: Time,
-    /// Whether writing to the destination fails, which explains a long time without a backup.
-    pub(crate) is_write_failing: bool,
+    /// The moment against which ages are measured.
+    pub(crate) now: Moment,
     /// The sequence number of the state's head.
     pub(crate) head: u64,
     /// The first segment of the cluster's own history. A restore abandoned the backups before it.
@@ -54,12 +52,10 @@ impl Retention {
         let (abandoned, own): (Vec<&Backup>, Vec<&Backup>) =
             backups.iter().partition(|backup| backup.is_abandoned(self.first_own_sequence));
         let scheduled: Vec<&Backup> = own.iter().copied().filter(|backup| backup.is_scheduled).collect();
-        let expiries = self.expiries(&scheduled);
-        // The next backup expires at most one longest step later. Deleting takes less than another interval.
-        let deadlines = scheduled
-            .iter()
-            .zip(&expiries)
-            .map(|(backup, expiry)| (backup.position, expiry.after(self.longest_step()).after(self.interval)));
+        let expiry = |backup: &Backup| backup.created.at_least(self.period);
+        // The next kept backup expires at most two intervals later. Deleting takes less than a third one.
+        let delay = Millis(self.interval.0.saturating_mul(3));
+        let deadlines = scheduled.iter().map(|backup| (backup.position, expiry(backup).time(self.now).after(delay)));
         let first_abandoned = abandoned.iter().map(|backup| backup.log_sequence).min();
         let mut plan = Plan {
             abandoned: abandoned.iter().map(|backup| backup.name.clone()).collect(),
@@ -72,8 +68,7 @@ impl Retention {
         // A restore to the start of the period needs the latest backup that has expired.
         let first_needed = scheduled
             .iter()
-            .zip(&expiries)
-            .rposition(|(backup, expiry)| *expiry <= self.now && backup.position <= verified.position)
+            .rposition(|backup| expiry(backup).has_passed(self.now) && backup.position <= verified.position)
             .unwrap_or(0);
         let mut kept: Vec<&Backup> = Vec::new();
         for (number, &backup) in scheduled.iter().enumerate() {
@@ -91,36 +86,9 @@ impl Retention {
         plan
     }
 
-    /// Returns when each backup is as old as the period, both by its date and by the steps from each backup to the
-    /// next. A step counts only up to a limit, so a date that a wrong clock has set cannot make the others old.
-    fn expiries(&self, scheduled: &[&Backup]) -> Vec<Time> {
-        let mut expiries = Vec::new();
-        let mut age = Millis::ZERO;
-        let mut later: Option<&Backup> = None;
-        for &backup in scheduled.iter().rev() {
-            let step = match later {
-                None if self.is_write_failing => self.now.since(backup.created),
-                None => self.now.since(backup.created).min(self.longest_step()),
-                // A restore sets cluster time to one machine's clock.
-                Some(later) if later.position.0 != backup.position.0 => Millis::ZERO,
-                Some(later) => later.created.since(backup.created).min(self.longest_step()),
-            };
-            age = Millis(age.0.saturating_add(step.0));
-            expiries.push(backup.created.after(self.period).max(self.now.after(self.period).before(age)));
-            later = Some(backup);
-        }
-        expiries.reverse();
-        expiries
-    }
-
     /// Whether a backup is one of too many in an interval, and was soon followed by another.
     fn is_surplus(&self, backup: &Backup, kept: &[&Backup], next: Option<&Backup>) -> bool {
-        let is_close = |other: &Backup| other.created.0.abs_diff(backup.created.0) < self.interval.0;
+        let is_close = |other: &Backup| other.created.running.0.abs_diff(backup.created.running.0) < self.interval.0;
         kept.iter().rev().copied().nth(BACKUPS_PER_INTERVAL_MAX - 1).is_some_and(is_close) && next.is_some_and(is_close)
-    }
-
-    /// Returns the longest time between two kept backups of a cluster that is running.
-    const fn longest_step(&self) -> Millis {
-        Millis(self.interval.0.saturating_mul(2))
     }
 }

@@ -143,10 +143,7 @@ impl Query<ClusterFeature> for wire::ListBackupsRequest {
             list_backups(destination.as_ref(), &self.filter, size, after)
         });
         let page = list_task.await.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))??;
-        let if_scheduled = |length: Duration| {
-            let length = Millis(u64::try_from(length.as_millis()).unwrap_or(u64::MAX));
-            settings.destination().map(|_| time::duration(length))
-        };
+        let if_scheduled = |length: Duration| settings.destination().map(|_| time::duration(Millis::from_std(length)));
         let detail = Detail::new().count("items", page.items.len() as u64);
         let response = wire::ListBackupsResponse {
             node: context.unsealed.node.0,

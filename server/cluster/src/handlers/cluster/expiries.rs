@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use audit::{Detail, Tenant};
 use kernel::common::errors::log_internal;
 use kernel::common::fair_semaphore::FairSemaphore;
-use kernel::common::resource_name;
+use kernel::common::{clock, resource_name};
 use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::authz::authorize;
@@ -48,8 +48,9 @@ impl Query<ClusterFeature> for wire::GetExpiriesRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GetExpiriesResponse, Detail), Refusal> {
         let state = context.state.clone();
-        let now = context.unsealed.now();
-        let end = self.end_time.map_or(Ok(now.after(CREDENTIAL_EXPIRY_WARNING)), |end| time::time("end_time", &end))?;
+        let now = clock::now(&state);
+        let default_end = now.wall.after(CREDENTIAL_EXPIRY_WARNING);
+        let end = self.end_time.map_or(Ok(default_end), |end| time::time("end_time", &end))?;
         let scope = context.target.containing_namespace().cloned();
         let mut items = Vec::<Expiry>::new();
         let mut incomplete = BTreeSet::new();
@@ -81,7 +82,7 @@ impl Query<ClusterFeature> for wire::GetExpiriesRequest {
         incomplete.extend(undecided_kinds(decisions, context.target.containing_namespace().is_none())?);
         let shown = first_of_each_kind(items, &mut incomplete);
         let response = wire::GetExpiriesResponse {
-            expiries: shown.iter().map(|item| to_wire(item, now)).collect(),
+            expiries: shown.iter().map(|item| to_wire(item, now.wall)).collect(),
             incomplete_kinds: incomplete.iter().map(ToString::to_string).collect(),
         };
         Ok((response, Detail::new().count("items", shown.len() as u64)))
@@ -92,7 +93,7 @@ impl Query<ClusterFeature> for wire::GetExpiriesRequest {
 pub(super) async fn warnings(context: &QueryContext<'_>, probes: &[NodeProbe<'_>]) -> Result<Vec<String>, Refusal> {
     let items = credential_expiries(context, probes).await?;
     let may = |action| authorize(context.unsealed, &context.state, context.caller, action, &Target::Cluster).is_ok();
-    Ok(Expiry::warnings(items, context.unsealed.now(), may))
+    Ok(Expiry::warnings(items, clock::now(&context.state).wall, may))
 }
 
 /// Checks that the caller may list a kind of item. It may compile policies, so call it on a blocking thread.
@@ -139,7 +140,7 @@ fn first_of_each_kind(mut items: Vec<Expiry>, incomplete: &mut BTreeSet<ExpiryKi
 /// Returns what a person must renew, including the certificates in each node's configuration.
 async fn credential_expiries(context: &QueryContext<'_>, probes: &[NodeProbe<'_>]) -> Result<Vec<Expiry>, Refusal> {
     let state = context.state.clone();
-    let now = context.unsealed.now();
+    let now = clock::now(&state);
     let mut items = tokio::task::spawn_blocking(move || state.expiries(now)).await.map_err(log_internal)?;
     for probe in probes {
         items.extend(probe.hello.iter().flat_map(|hello| &hello.certificate_expiries).map(|(setting, at)| {

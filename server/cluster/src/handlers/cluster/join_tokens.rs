@@ -9,7 +9,7 @@ use kernel::wire::{page, time};
 use proto::cluster::v1 as wire;
 use state::rows::Token;
 use state::{Command, JoinKind, JoinTokenCommand, SealKind, State};
-use types::{Refusal, TokenId};
+use types::{Moment, Refusal, TokenId};
 
 use crate::ClusterFeature;
 
@@ -18,7 +18,7 @@ impl Query<ClusterFeature> for wire::ListJoinTokensRequest {
         let after = page::parse_token(&self.page_token, TokenId::from_hex)?;
         let size = page::size(self.page_size)?;
         let page = list_page(&self.filter, "chancery.cluster.v1.JoinToken", size, after, |after, size| {
-            context.state.usable_tokens(after, size).map(|(id, token)| to_wire(id, token))
+            context.state.usable_tokens(after, size).map(|(id, token)| to_wire(id, token, context.state.now()))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
         let next_page_token = page::token(page.next);
@@ -53,7 +53,7 @@ pub(crate) fn choose_seal(state: &State, offered: &[String]) -> Result<SealKind,
         .ok_or_else(|| Refusal::invalid("`seal_types` must name one of file, passphrase, shamir, pkcs11 and awskms"))
 }
 
-fn to_wire(id: &TokenId, token: &Token) -> wire::JoinToken {
+fn to_wire(id: &TokenId, token: &Token, now: Moment) -> wire::JoinToken {
     let (kind, agent, replaces) = match &token.kind {
         JoinKind::Node => ("node", String::new(), 0),
         JoinKind::Replacement(old) => ("node", String::new(), old.0),
@@ -65,6 +65,6 @@ fn to_wire(id: &TokenId, token: &Token) -> wire::JoinToken {
         agent,
         replaces,
         creator: token.created_by.to_string(),
-        expire_time: time::timestamp(token.expires),
+        expire_time: time::timestamp(token.expires.time(now)),
     }
 }

@@ -11,8 +11,8 @@ pub(crate) mod settings;
 
 use audit::Detail;
 use chancery_client::Address;
-use kernel::common::resource_name;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::common::{clock, resource_name};
+use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::join_tokens::{authenticate_join_token, parse_join_token};
 use kernel::pipeline::mutation::{Mutation, MutationContext};
@@ -26,7 +26,6 @@ use transport::join_token::{JoinToken, TokenKind};
 use types::{AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
 
 use super::cluster::join_tokens::choose_seal;
-use super::cluster::settings::{pending_clock_jump, unconfirmed_clock_jump};
 use crate::ClusterFeature;
 use crate::health::{self, NodeProbe};
 
@@ -74,7 +73,7 @@ impl Mutation<ClusterFeature> for wire::CreateJoinTokenRequest {
         let token = if self.validate_only { String::new() } else { token(context, id, row, join_kind(self)?)? };
         Ok(wire::CreateJoinTokenResponse {
             token,
-            expire_time: time::timestamp(row.expires),
+            expire_time: time::timestamp(row.expires.time(context.state.now())),
             name: format!("tokens/{id}"),
         })
     }
@@ -122,7 +121,7 @@ fn token(
         cluster_key_hash: ca::spki_hash(&row.spki),
         id,
         secret,
-        expires: token_row.expires,
+        expires: token_row.expires.wall(),
     };
     token.encode().map(|text| text.to_string()).map_err(internal)
 }
@@ -193,12 +192,13 @@ impl Query<ClusterFeature> for wire::WhoAmIRequest {
             _ => None,
         };
         let state: &State = &context.state;
+        let now = clock::now(state);
         let authentication = &context.caller.authentication;
         let groups = state.groups_of(principal, &authentication.external_groups);
         // A tenant can grant roles to any principal, and must not make this response too large for it.
         let mut counts = std::collections::BTreeMap::<_, usize>::new();
         let mut omitted_binding_count = 0;
-        let mut bindings = state.active_bindings(principal, &groups, effective_time(state));
+        let mut bindings = state.active_bindings(principal, &groups, now);
         bindings.retain(|binding| {
             let count = counts.entry(binding.scope.namespace().cloned()).or_default();
             *count += 1;
@@ -208,7 +208,11 @@ impl Query<ClusterFeature> for wire::WhoAmIRequest {
         let response = wire::WhoAmIResponse {
             omitted_binding_count,
             principal: principal.to_string(),
-            expire_time: context.caller.expires.or(expires).and_then(time::timestamp),
+            expire_time: context
+                .caller
+                .expires
+                .or(expires.map(|deadline| deadline.time(now)))
+                .and_then(time::timestamp),
             bindings: bindings.into_iter().map(|binding| principals::binding(state, binding)).collect(),
             groups: groups.iter().map(|name| format!("groups/{name}")).collect(),
             credential: authentication.kind.as_str().to_owned(),
@@ -247,8 +251,7 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
         let warnings = tokio::task::spawn_blocking(move || {
             let mut warnings =
                 [state.memory_warnings(), state.shared_agent_warnings(), state.certificate_warnings()].concat();
-            warnings.extend(state.external_sync_warning(kernel::node::unsealed::effective_time(&state)));
-            warnings.extend(state.clock_offset().map(kernel::node::node_clock::majority_problem));
+            warnings.extend(state.external_sync_warning(clock::now(&state)));
             warnings.extend(state.quarantine_warning());
             if state.defers_audit_sync() {
                 warnings.push("`deferred_audit_sync` is on, so a power cut can lose the last audit records".to_owned());
@@ -295,12 +298,6 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             lease_duration: Some(time::duration(settings.lease)),
             previous_lease_duration: settings.previous_lease.map(time::duration),
             limits: Some(self::settings::cluster_limits(&context.state)),
-            pending_clock_jump: pending_clock_jump(&context.state),
-            unconfirmed_clock_jump: unconfirmed_clock_jump(&context.state),
-            clock_time: context
-                .state
-                .clock_offset()
-                .and_then(|offset| time::timestamp(offset.wall_at(context.state.time()))),
             recovered_operators: recovered_admins(&context.state),
             expiry_warnings: expiries::warnings(context, &probes).await?,
             warnings,
@@ -313,7 +310,7 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
 
 /// Returns the admins whose only authority comes from break-glass recovery, up to a display limit.
 fn recovered_admins(state: &State) -> Vec<wire::Operator> {
-    let names = state.recovered_admins(state.time()).take(limits::RECOVERY_RESERVE);
+    let names = state.recovered_admins(state.now()).take(limits::RECOVERY_RESERVE);
     names.filter_map(|name| state.operator(name).map(|row| principals::operator(state, name, row))).collect()
 }
 
@@ -326,8 +323,8 @@ fn node_status(state: &State, members: &Members, probe: &NodeProbe<'_>) -> wire:
     let failure = hello.and_then(|hello| hello.destination_failure.as_ref());
     let own_authorities = state.authorities().filter(|authority| authority.node == id);
     // Prefer the active authority, then the newest.
-    let authority =
-        own_authorities.max_by_key(|authority| (authority.state == ca::AuthorityState::Active, authority.generated));
+    let authority = own_authorities
+        .max_by_key(|row| (row.state_at(state.time()) == ca::AuthorityState::Active, row.published_sequence));
     let local_index = state.index();
     wire::NodeStatus {
         node: id.0,
@@ -341,9 +338,9 @@ fn node_status(state: &State, members: &Members, probe: &NodeProbe<'_>) -> wire:
         sealed: hello.is_some_and(|hello| hello.sealed),
         damaged: hello.is_some_and(|hello| hello.damaged),
         starting: hello.is_some_and(|hello| hello.starting),
-        authority_state: authority.map(|authority| authority.state.to_string()).unwrap_or_default(),
+        authority_state: authority.map(|authority| authority.state_at(state.time()).to_string()).unwrap_or_default(),
         authority_expire_time: authority.and_then(|authority| {
-            let expiry = if authority.state == ca::AuthorityState::Active {
+            let expiry = if authority.state_at(state.time()) == ca::AuthorityState::Active {
                 authority.signing_deadline()
             } else {
                 authority.not_after

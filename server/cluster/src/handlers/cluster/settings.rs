@@ -1,4 +1,4 @@
-//! Handlers for the cluster-wide lease, limits and time. The RPCs belong to `ClusterService` in `cluster.rs`.
+//! Handlers for the cluster-wide lease and limits. The RPCs belong to `ClusterService` in `cluster.rs`.
 
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::request_fields;
@@ -7,7 +7,7 @@ use proto::cluster::v1 as wire;
 use state::{ClusterCommand, ClusterLimits, Command, Reply, State};
 use types::Refusal;
 
-use crate::{ClusterFeature, clock_reports};
+use crate::ClusterFeature;
 
 impl Mutation<ClusterFeature> for wire::SetLeaseRequest {
     request_fields!(dry);
@@ -53,43 +53,6 @@ impl Mutation<ClusterFeature> for wire::SetLimitsRequest {
     }
 }
 
-impl Mutation<ClusterFeature> for wire::ResetTimeRequest {
-    request_fields!(dry);
-
-    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        clock_reports::check_current(context.state)?;
-        if !self.force {
-            context.state.check_reset_is_plausible()?;
-        }
-        Ok(Command::Cluster(ClusterCommand::ResetTime))
-    }
-
-    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ResetTimeResponse, Refusal> {
-        Ok(wire::ResetTimeResponse { cluster_time: time::timestamp(context.state.time()) })
-    }
-}
-
-impl Mutation<ClusterFeature> for wire::ConfirmTimeRequest {
-    request_fields!(dry);
-
-    /// The clocks' time differs in each request, so an approval cannot name it. That is also true of `ResetTime`.
-    fn redacted(self) -> Self {
-        Self { to_time: None, ..self }
-    }
-
-    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let to = self.to_time.as_ref().map(|to| time::time("to_time", to)).transpose()?.ok_or_else(|| {
-            Refusal::invalid("`to_time` is missing: specify the end time of the clock jump that you are confirming")
-        })?;
-        clock_reports::check_current(context.state)?;
-        Ok(Command::Cluster(ClusterCommand::ConfirmTime { to }))
-    }
-
-    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ConfirmTimeResponse, Refusal> {
-        Ok(wire::ConfirmTimeResponse { cluster_time: time::timestamp(context.state.time()) })
-    }
-}
-
 /// Returns the cluster's limits and their use.
 pub(crate) fn cluster_limits(state: &State) -> wire::ClusterLimits {
     let limits = state.limits();
@@ -102,20 +65,4 @@ pub(crate) fn cluster_limits(state: &State) -> wire::ClusterLimits {
         namespace_bindings: usage(limits.namespace_bindings, used.namespace_bindings),
         memory_mib: usage(limits.memory_mib, used.memory_mib),
     }
-}
-
-/// Returns the clock jump that blocks destruction until an admin confirms it, for `cluster status`.
-pub(crate) fn unconfirmed_clock_jump(state: &State) -> Option<wire::ClockJump> {
-    let step = state.unconfirmed_clock_jump()?;
-    Some(wire::ClockJump { from_time: time::timestamp(step.from), to_time: time::timestamp(step.to) })
-}
-
-/// Returns the pending clock jump that pauses rotation and cleanup, for `cluster status`.
-pub(crate) fn pending_clock_jump(state: &State) -> Option<wire::PendingClockJump> {
-    state.pending_clock_jump().map(|jump| wire::PendingClockJump {
-        from_time: time::timestamp(jump.from),
-        to_time: time::timestamp(jump.to),
-        agreed_duration: Some(time::duration(jump.agreed_for)),
-        required_duration: Some(time::duration(types::limits::CLOCK_AGREEMENT_PERIOD)),
-    })
 }

@@ -3,7 +3,7 @@
 //! These calls change the node that receives them, not the replicated state. As with a key export, the leader consumes
 //! the approval in a log entry before the node acts. Only that step is a [`Mutation`].
 
-use kernel::node::unsealed::effective_time;
+use kernel::common::clock;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext, encode_for_approval};
 use kernel::pipeline::{approval, query};
@@ -118,5 +118,5 @@ fn find_approval<M: Mutation<ClusterFeature>>(
     request: M,
 ) -> Result<Option<Revision>, Refusal> {
     let change = crypto::hash::sha256(&change_bytes(M::ACTION, &encode_for_approval(request)));
-    state.check_change_approved(&caller.principal, &change, effective_time(state))
+    state.check_change_approved(&caller.principal, &change, clock::now(state))
 }

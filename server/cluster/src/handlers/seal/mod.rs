@@ -121,49 +121,26 @@ impl CustomRequest<ClusterFeature> for wire::RecoverOperatorRequest {
         node: &Arc<Node>,
         context: RequestContext,
     ) -> Result<Response<wire::RecoverOperatorResponse>, Refusal> {
-        let owned = Arc::clone(node);
-        let recovery = async move { operator_recovery::recover(&owned, self).await };
-        serve_recovery(node, &context, "auth operator recover", recovery).await
+        // The caller needs both host access and the unseal secret, which a remote caller could try to guess.
+        if !context.is_local() {
+            let text = "this is only available on a node's host: run `chancery auth operator recover --socket \
+                        DATA_DIR/admin.sock`";
+            return Err(Refusal::new(Reason::PermissionDenied, text));
+        }
+        let permit = Arc::clone(&node.local::<PhaseControl>().local_unseal).try_lock_owned().map_err(|_| {
+            Refusal::new(
+                Reason::LimitExceeded,
+                "another unseal or recovery attempt is in progress on this node: try again in a moment",
+            )
+        })?;
+        let node = Arc::clone(node);
+        // The permit must be held until the attempt ends, even if the caller disconnects.
+        run_to_completion(async move {
+            let _permit = permit;
+            operator_recovery::recover(&node, self).await.map(Response::new)
+        })
+        .await
     }
-}
-
-impl CustomRequest<ClusterFeature> for wire::RecoverTimeRequest {
-    async fn handle(
-        self,
-        node: &Arc<Node>,
-        context: RequestContext,
-    ) -> Result<Response<wire::ResetTimeResponse>, Refusal> {
-        let owned = Arc::clone(node);
-        let recovery = async move { operator_recovery::recover_time(&owned, self).await };
-        serve_recovery(node, &context, "cluster reset-time", recovery).await
-    }
-}
-
-/// Runs an operator recovery or a time reset, one at a time and only on the admin socket. The caller needs both host
-/// access and the unseal secret, which a remote caller could try to guess.
-async fn serve_recovery<T: Send + 'static>(
-    node: &Node,
-    context: &RequestContext,
-    command: &str,
-    recovery: impl Future<Output = Result<T, Refusal>> + Send + 'static,
-) -> Result<Response<T>, Refusal> {
-    if !context.is_local() {
-        let text =
-            format!("this is only available on a node's host: run `chancery {command} --socket DATA_DIR/admin.sock`");
-        return Err(Refusal::new(Reason::PermissionDenied, text));
-    }
-    let permit = Arc::clone(&node.local::<PhaseControl>().local_unseal).try_lock_owned().map_err(|_| {
-        Refusal::new(
-            Reason::LimitExceeded,
-            "another unseal or recovery attempt is in progress on this node: try again in a moment",
-        )
-    })?;
-    // The permit must be held until the attempt ends, even if the caller disconnects.
-    run_to_completion(async move {
-        let _permit = permit;
-        recovery.await.map(Response::new)
-    })
-    .await
 }
 
 /// Serves a query in its own task, so that it completes even if the caller disconnects. An interrupted call could leave

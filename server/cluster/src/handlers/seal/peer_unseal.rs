@@ -50,7 +50,7 @@ impl Mutation<ClusterFeature> for wire::ApproveUnsealRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ApproveUnsealResponse, Refusal> {
         // `None` if this is a retry and the voter has already used the approval.
         let grant = context.state.peer_unseal().and_then(|row| row.grants.get(&NodeId(self.node)));
-        Ok(wire::ApproveUnsealResponse { expire_time: grant.and_then(|approval| time::timestamp(approval.expires)) })
+        Ok(wire::ApproveUnsealResponse { expire_time: grant.and_then(|grant| time::timestamp(grant.expires.wall())) })
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_client::Address;
+use kernel::common::clock;
 use kernel::keystore::root_key::Root;
 use kernel::node::Node;
 use kernel::node::unsealed::{StateView, UnsealedNode, no_leader};
@@ -73,7 +74,7 @@ async fn try_release(
     let at_home = is_at_registered_address(node, unsealed, &state, to, peer).await?;
     let address = peer.address.ip().to_string();
     let release = KeyTransfer { node: to, leader: unsealed.node, address, address_verified: at_home };
-    state.check_key_transfer(&release, unsealed.now())?;
+    state.check_key_transfer(&release, clock::now(&state))?;
     let proposal =
         unsealed.node_proposal(unsealed.node, Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(release)));
     unsealed.propose(&proposal).await.map_err(Refusal::from)?.reply?;

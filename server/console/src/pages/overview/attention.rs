@@ -83,7 +83,6 @@ impl Attention {
     fn add_cluster(&mut self, status: &ClusterStatus) {
         let conditions = [
             (status.nodes.iter().any(|node| !node.healthy), "not every node is healthy"),
-            (status.unconfirmed_clock_jump.is_some(), "cluster time has jumped, so scheduled destructions are paused"),
             (status.recovery_start_time.is_some(), "a recovery is unfinished, so clients may still trust exposed keys"),
             (!status.recovered_operators.is_empty(), "admin access was recovered, and no other admin has confirmed it"),
         ];

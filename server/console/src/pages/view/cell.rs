@@ -130,7 +130,7 @@ pub(crate) fn time(timestamp: Timestamp) -> Time {
 /// Formats a duration, such as `90d` or `1.4s`. The result is empty if the duration is not set.
 pub(crate) fn duration(duration: Option<Duration>) -> String {
     let duration = duration.and_then(|duration| std::time::Duration::try_from(duration).ok());
-    duration.map(|d| Millis(u64::try_from(d.as_millis()).unwrap_or(u64::MAX)).to_string()).unwrap_or_default()
+    duration.map(|d| Millis::from_std(d).to_string()).unwrap_or_default()
 }
 
 /// Formats a plaintext budget, such as `1,000 items per 1h`. The result is empty if there is none.

@@ -10,21 +10,18 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ca::pki::{CertificateName, Chain, Profile, inspect};
-use ca::{Authority, AuthorityState, DnsName, SPIFFE_SERVER_NAME};
+use ca::{Authority, DnsName, SPIFFE_SERVER_NAME};
 use parking_lot::RwLock;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use state::State;
 use transport::Address;
 use transport::tls::{ALPN_PINNED, Identity};
-use types::{Cause, Millis, NodeId, Reason, Refusal, SpkiHash, Time};
+use types::{Cause, NodeId, Reason, Refusal, SpkiHash, Time};
 
 use crate::common::errors::internal;
 use crate::common::health_metrics::Expiry;
 use crate::limits::SVID_BACKDATE;
-
-/// A published CA becomes active well within this time unless it is waiting for agents.
-const CA_ACTIVATION_TIME_MAX: Millis = Millis::from_secs(10);
 
 /// Selects the API port's certificate for each handshake.
 #[derive(Debug)]
@@ -87,9 +84,7 @@ impl ServingCertificates {
             "the certificate in `tls.certificate` has expired or is not valid yet: replace the file"
         } else if !under_api_root.is_some_and(|cert| cert.is_valid(now) && is_root(cert.issuer)) {
             "this node has no valid certificate under the API root yet: if this lasts, check its clock and its log"
-        } else if !svid.is_some_and(|cert| cert.is_valid(now) && is_in_bundle(cert.issuer))
-            && !is_waiting_for_agents(state)
-        {
+        } else if !svid.is_some_and(|cert| cert.is_valid(now) && is_in_bundle(cert.issuer)) {
             "this node has no valid X.509-SVID yet: if this lasts, check its clock and `chancery ca status`"
         } else {
             return Ok(());
@@ -192,17 +187,6 @@ impl SubjectAltNames {
             _ => {}
         }
     }
-}
-
-/// Returns true if no CA is active and a published CA is waiting for agents to acknowledge its root, as after a
-/// restore. No node can obtain an SVID then, but the nodes must stay in the load balancer so that the agents can reach
-/// them.
-fn is_waiting_for_agents(state: &State) -> bool {
-    let is_waiting = |ca: &Authority| {
-        ca.state == AuthorityState::Published
-            && ca.published.is_some_and(|at| state.time().since(at) > CA_ACTIVATION_TIME_MAX)
-    };
-    state.authorities().all(|ca| ca.state != AuthorityState::Active) && state.authorities().any(is_waiting)
 }
 
 /// Returns the period in which the chain's leaf is valid.

@@ -133,7 +133,7 @@ mod tests {
     fn check(prepare: impl FnOnce(&mut Key), update: impl FnOnce(&mut KeyChange), is_weaker: bool) {
         let periods = MinPeriods { rotation: Millis::ZERO, waiting_period: Millis::ZERO };
         let material = WrappedMaterial::symmetric(vec![1]);
-        let stamp = ChangeStamp { now: Time(1), revision: Revision(1) };
+        let stamp = ChangeStamp { now: types::Moment::start(Time(1)), revision: Revision(1) };
         let (mut key, _) =
             Key::create(KeyId([1; 16]), Algorithm::Aes256Gcm, KeySettings::default(), periods, material, stamp)
                 .unwrap();

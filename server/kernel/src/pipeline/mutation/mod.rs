@@ -14,12 +14,13 @@ use std::sync::Arc;
 use state::{Command, Reply, State};
 use types::{Action, Refusal, RequestId};
 
+use crate::common::clock;
 use crate::common::etag::check_etag;
 use crate::keystore::keyring::Keyring;
 use crate::node::Node;
 use crate::node::policies::PolicyCache;
 use crate::node::rate_limits::Cost;
-use crate::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
+use crate::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use crate::pipeline::access::Access;
 use crate::pipeline::authn::{Caller, Credentials, authenticate};
 use crate::pipeline::context::{RequestContext, Response};
@@ -248,7 +249,7 @@ pub async fn serve<F: 'static, M: Mutation<F>>(
 /// Generates a request ID if the caller sent none. Must run before forwarding, so that our own retries are idempotent.
 pub fn ensure_request_id(id: &mut String) {
     if id.is_empty() {
-        *id = generate_request_id(crate::common::clock::wall()).to_string();
+        *id = generate_request_id(clock::wall()).to_string();
     }
 }
 
@@ -266,5 +267,5 @@ pub fn encode_for_approval<F, M: Mutation<F>>(mut message: M) -> Vec<u8> {
 /// Returns whether the caller holds the admin role, itself or through a group.
 pub fn is_admin(context: &MutationContext<'_>) -> bool {
     let Caller { principal, authentication, .. } = context.caller;
-    context.state.holds_admin(principal, &authentication.external_groups, effective_time(context.state))
+    context.state.holds_admin(principal, &authentication.external_groups, clock::now(context.state))
 }

@@ -16,11 +16,12 @@ use types::{Action, Preconditions, Refusal, RequestId, Revision, Role};
 use super::erased::AnyMutation;
 use super::stages::authorize_mutation;
 use super::{MutationContext, generate_request_id};
+use crate::common::clock;
 use crate::common::fair_semaphore::FairSemaphore;
 use crate::limits::{DECISION_TTL, PLAN_ERRORS_MAX, PLAN_STEPS_MAX};
 use crate::node::Node;
 use crate::node::rate_limits::Cost;
-use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::authorization::Authorization;
 use crate::pipeline::operation::FindOperation;
@@ -70,7 +71,7 @@ impl Query<()> for wire::ValidatePlanRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ValidatePlanResponse, Detail), Refusal> {
         let state = &context.state;
-        let now = effective_time(&context.state);
+        let now = clock::now(&context.state);
         let validator = Validator { node: context.node, unsealed: context.unsealed, state, caller: context.caller };
         let (check, errors) = validator.run(&self.steps, None).await?;
         let matches = |void: bool| check.matches.iter().filter(move |(_, is_void)| *is_void == void).map(|(id, _)| *id);
@@ -123,7 +124,7 @@ impl Validator<'_> {
         let keyring = unsealed.keyring.for_dry_run();
         let at = unsealed.now();
         let request_id = RequestId(generate_request_id(at).into_bytes());
-        let mut check = PlanCheck::new(state, steps.len(), effective_time(state));
+        let mut check = PlanCheck::new(state, steps.len());
         let mut errors = Vec::new();
         for (index, step) in (0_u32..).zip(steps) {
             let _permit =
@@ -272,7 +273,7 @@ pub(in crate::pipeline) fn cost(steps: &[wire::Step]) -> Cost {
 /// Returns whether the caller holds `role`, itself or through a group.
 pub(in crate::pipeline) fn holds_role(state: &State, caller: &Caller, role: Role) -> bool {
     let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
-    state.active_bindings(&caller.principal, &groups, effective_time(state)).iter().any(|binding| binding.role == role)
+    state.active_bindings(&caller.principal, &groups, clock::now(state)).iter().any(|binding| binding.role == role)
 }
 
 /// Returns whether the caller holds the `admin` or the `deployer` role.

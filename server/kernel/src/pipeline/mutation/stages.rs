@@ -275,12 +275,17 @@ impl<'a> Authorized<'a> {
         if let Command::Approval(ApprovalCommand::Execute { approval, steps }) = &mut command {
             Validator { node, unsealed, state: &state, caller }.reauthorize(*approval, steps)?;
         }
+        // A wrong clock would give the change a wrong deadline. Taking access away is safe at any time.
+        if !command.requires_fence() || command.grows_state() {
+            unsealed.checked_time()?;
+        }
         // The preconditions must come from the state used for authorization, not from a newer one.
         let preconditions = state.preconditions(&command, state.time().after(limits::DECISION_TTL));
         let is_deployer = is_deployer(&state, caller, &authorization);
         let proposal = Proposal {
             actor: caller.principal.clone(),
-            at: request.unsealed.now(),
+            at: unsealed.now(),
+            uptime: Some(unsealed.uptime()),
             request: Some(request.key),
             preconditions: Some(preconditions),
             command,

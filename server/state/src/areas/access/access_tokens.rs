@@ -5,7 +5,8 @@
 
 use ca::{AuthorityState, Serial};
 use types::{
-    Action, Authentication, Millis, Principal, Reason, Refusal, ResourceKind, Revision, SpiffeId, Time, TokenId,
+    Action, Authentication, EarlierDeadline, Millis, Moment, Principal, Reason, Refusal, ResourceKind, Revision,
+    SpiffeId, TokenId,
 };
 
 use super::credentials::CredentialError;
@@ -36,7 +37,7 @@ pub(crate) fn describe(command: &AccessTokenCommand) -> Description<'_> {
                 AccessTokenKind::Login => create(Action::Login),
                 // A token has the access of its creator, so only an admin's token needs approval.
                 AccessTokenKind::Created => create(Action::CreateAccessToken).exempt_if(move |ctx| {
-                    !ctx.state.holds_admin(ctx.actor, &token.authentication.external_groups, ctx.state.time())
+                    !ctx.state.holds_admin(ctx.actor, &token.authentication.external_groups, ctx.state.now())
                 }),
                 AccessTokenKind::Scim => create(Action::CreateScimToken),
                 AccessTokenKind::RoleLogin => create(Action::LoginWithRole),
@@ -75,7 +76,10 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) ->
         AccessTokenCommand::CreateLink { id, token, code_hash } => return create_link(ctx, *id, token, *code_hash),
         AccessTokenCommand::RedeemLink { id, code_hash } => return redeem_link(ctx, *id, code_hash),
         AccessTokenCommand::CreateRenewable { id, token, ttl, max_expires } => {
-            let renewal = Renewal { ttl: *ttl, max_expires: *max_expires, last: ctx.leader_time };
+            // The leader's clock may be slightly ahead, which must not make a token look renewable.
+            let can_grow = token.expires.wall() < *max_expires;
+            let latest = if can_grow { *max_expires } else { ctx.now.wall.after(*ttl).min(*max_expires) };
+            let renewal = Renewal { ttl: *ttl, max_expires: ctx.now.until(latest), last: ctx.now };
             let create = if token.kind().is_long_lived() { create_periodic } else { create_renewable };
             return create(ctx, *id, token, renewal);
         }
@@ -125,15 +129,14 @@ pub(crate) fn with_descendants(state: &State, id: TokenId) -> Vec<TokenId> {
 pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, ids: Vec<TokenId>) -> u64 {
     let mut count = 0;
     for id in ids {
-        // An expired token is revoked too, because a reset of cluster time could revive it.
+        // An expired token is revoked too, because it would work again if the clocks were set back.
         let Some(row) = ctx.state.access_token(&id).filter(|row| row.revoked.is_none()).cloned() else { continue };
-        let now = ctx.state.earliest_time();
-        count += u64::from(row.is_active(now) || row.is_lapsed(now));
+        count += u64::from(row.is_active(ctx.now) || row.is_lapsed(ctx.now));
         // A proposal's preconditions include its evictable token itself.
         if !row.is_evictable() {
             ctx.bump_global_revision();
         }
-        ctx.state.put_access_token(id, AccessToken { revoked: Some(ctx.leader_time), ..row });
+        ctx.state.put_access_token(id, AccessToken { revoked: Some(ctx.now), ..row });
     }
     count
 }
@@ -150,7 +153,7 @@ impl State {
     #[must_use]
     pub fn listed_access_tokens(
         &self,
-        now: Time,
+        now: Moment,
         after: Option<&TokenId>,
         size: usize,
     ) -> Page<(&TokenId, &AccessToken), TokenId> {
@@ -158,22 +161,22 @@ impl State {
         page(rows.filter(|(_, row)| row.is_active(now) || row.is_lapsed(now)), size, |(id, _)| **id)
     }
 
-    /// Returns whether a token that was obtained through `id` is active. An expired secret ID is kept for that long,
-    /// because revoking it or its creator must still end its logins.
-    pub(crate) fn has_active_children(&self, id: TokenId, now: Time) -> bool {
+    /// Returns whether a token that was obtained through `id` may be active. An expired secret ID is kept for that
+    /// long, because revoking it or its creator must still end its logins.
+    pub(crate) fn has_active_children(&self, id: TokenId, now: Moment) -> bool {
         let mut children = self.indexes().access_tokens.children(id);
-        children.any(|child| self.access_token(&child).is_some_and(|row| row.is_active(now)))
+        children.any(|child| self.access_token(&child).is_some_and(|row| row.may_be_active(now)))
     }
 
-    /// Returns whether creating `new` deletes a row: an expired and unused token of the same holder and kind.
-    fn is_replaced_by(&self, new: &TokenGrant, id: TokenId, row: &AccessToken, now: Time) -> bool {
+    /// Returns whether `new` takes the place of a row: an expired and unused token of the same holder and kind.
+    fn is_replaced_by(&self, new: &TokenGrant, id: TokenId, row: &AccessToken, now: Moment) -> bool {
         let is_same = row.grant.principal == new.principal && row.grant.kind() == new.kind();
         is_same && row.is_lapsed(now) && !self.has_active_children(id, now)
     }
 
     /// Returns why a login or token does not authenticate at `now`, as the cause in an audit record.
     #[must_use]
-    pub fn access_token_rejection(&self, row: &AccessToken, now: Time) -> Option<&'static str> {
+    pub fn access_token_rejection(&self, row: &AccessToken, now: Moment) -> Option<&'static str> {
         let is_usable = row.revoked.is_none() && row.unredeemed_link().is_none();
         if is_usable { self.grant_rejection(&row.grant, now) } else { Some("revoked") }
     }
@@ -181,10 +184,10 @@ impl State {
     /// Returns the token of the login link with this code, if both the code and the token are valid at `now`. The link
     /// may have been redeemed already.
     #[must_use]
-    pub fn linked_access_token(&self, id: &TokenId, code_hash: &[u8; 32], now: Time) -> Option<&AccessToken> {
+    pub fn linked_access_token(&self, id: &TokenId, code_hash: &[u8; 32], now: Moment) -> Option<&AccessToken> {
         let row = self.access_token(id)?;
         let link = row.link?;
-        let is_code_valid = crypto::constant_time::eq(&link.code_hash, code_hash) && now < link.expires;
+        let is_code_valid = crypto::constant_time::eq(&link.code_hash, code_hash) && !link.expires.has_passed(now);
         (is_code_valid && row.revoked.is_none() && self.grant_rejection(&row.grant, now).is_none()).then_some(row)
     }
 
@@ -213,7 +216,7 @@ impl State {
         principal: &Principal,
         authentication: &Authentication,
         origin: &TokenOrigin,
-        now: Time,
+        now: Moment,
     ) -> Option<&'static str> {
         match (principal, origin) {
             _ if self.is_quarantined_by_response(principal) => Some("revoked"),
@@ -271,7 +274,7 @@ impl State {
     /// # Errors
     /// Returns `TokenRejected` if the ID is taken or the token would not authenticate, and `LimitExceeded` if there are
     /// too many tokens or the lifetime is too long.
-    pub fn check_new_access_token(&self, id: &TokenId, grant: &TokenGrant, now: Time) -> Result<(), Refusal> {
+    pub fn check_new_access_token(&self, id: &TokenId, grant: &TokenGrant, now: Moment) -> Result<(), Refusal> {
         let kind = grant.kind();
         let (what, max_ttl, max_count) = match kind {
             AccessTokenKind::Login => ("login", LOGIN_TTL_MAX, LOGINS_PER_USER_MAX),
@@ -282,7 +285,7 @@ impl State {
             AccessTokenKind::Certificate => ("certificate", CLIENT_CERTIFICATE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX),
             AccessTokenKind::RoleLogin => return refuse(Reason::InvalidArgument, "a role's login must be renewable"),
         };
-        checks::deadline(&format!("the {what}"), grant.expires, now, max_ttl)?;
+        checks::deadline(&format!("the {what}"), grant.expires.time(now), now, max_ttl)?;
         let is_replaced = |id: &TokenId, row: &AccessToken| self.is_replaced_by(grant, *id, row, now);
         let can_repeat = matches!(kind, AccessTokenKind::SecretId | AccessTokenKind::Certificate);
         if can_repeat && self.access_token(id).is_some_and(|row| !is_replaced(id, row)) {
@@ -306,7 +309,7 @@ impl State {
         let mut of_tenant = 0_usize;
         let mut total = 0_usize;
         let rows = self.access_token_table().iter().filter(|(id, row)| !row.is_evictable() && !is_replaced(id, row));
-        for (_, row) in rows.filter(|(_, row)| row.grant.kind() == kind && self.time() < row.prune_time()) {
+        for (_, row) in rows.filter(|(_, row)| row.grant.kind() == kind && !row.kept_until().has_passed(now)) {
             of_principal += usize::from(row.grant.principal == grant.principal);
             of_tenant += usize::from(is_same_tenant(self, &row.grant.principal, &grant.principal));
             total += 1;
@@ -326,8 +329,8 @@ impl State {
         refuse(Reason::LimitExceeded, message)
     }
 
-    fn grant_rejection(&self, grant: &TokenGrant, now: Time) -> Option<&'static str> {
-        if now >= grant.expires {
+    fn grant_rejection(&self, grant: &TokenGrant, now: Moment) -> Option<&'static str> {
+        if grant.expires.has_passed(now) {
             return Some("expired");
         }
         self.origin_rejection(&grant.principal, &grant.authentication, &grant.origin, now)
@@ -344,18 +347,18 @@ fn create(
     if !grant.kind().is_long_lived() {
         check_own(ctx, grant)?;
     }
-    ctx.state.check_new_access_token(&id, grant, ctx.leader_time)?;
+    ctx.state.check_new_access_token(&id, grant, ctx.now)?;
     prune(ctx);
     if grant.kind().is_long_lived() {
         remove_replaced(ctx, grant);
     }
-    store(ctx, id, AccessToken { grant: grant.clone(), created: ctx.leader_time, revoked: None, link, renewal })
+    store(ctx, id, AccessToken { grant: grant.clone(), created: ctx.now, revoked: None, link, renewal })
 }
 
-/// Deletes the holder's expired tokens of the same kind as its new one.
+/// Deletes the holder's tokens of the same kind as its new one, if they have expired for good.
 fn remove_replaced(ctx: &mut ApplyContext<'_>, new: &TokenGrant) {
-    let now = ctx.state.earliest_time();
-    let rows = ctx.state.access_token_table().iter().filter(|(id, row)| ctx.state.is_replaced_by(new, **id, row, now));
+    let rows = ctx.state.access_token_table().iter().filter(|(_, row)| !row.may_be_active(ctx.now));
+    let rows = rows.filter(|(id, row)| ctx.state.is_replaced_by(new, **id, row, ctx.now));
     for id in rows.map(|(id, _)| *id).collect::<Vec<_>>() {
         ctx.state.remove_access_token(&id);
     }
@@ -364,11 +367,11 @@ fn remove_replaced(ctx: &mut ApplyContext<'_>, new: &TokenGrant) {
 /// Stores a periodic secret ID or fixed token. It has the same limits as one that is not periodic.
 fn create_periodic(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, renewal: Renewal) -> HandlerResult {
     if matches!(grant.kind(), AccessTokenKind::Scim | AccessTokenKind::Certificate)
-        || renewal.max_expires != Time::NEVER
+        || renewal.max_expires != EarlierDeadline::NEVER
     {
         return refuse(Reason::InvalidArgument, "only a periodic secret ID or fixed token can be renewable");
     }
-    checks::deadline("a period", renewal.last.after(renewal.ttl), renewal.last, LOGIN_ROLE_TTL_MAX)?;
+    checks::deadline("a period", ctx.now.wall.after(renewal.ttl), ctx.now, LOGIN_ROLE_TTL_MAX)?;
     create(ctx, id, grant, None, Some(renewal))
 }
 
@@ -381,10 +384,10 @@ fn create_renewable(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant,
         AccessTokenKind::Created => ACCESS_TOKEN_TTL_MAX,
         _ => return refuse(Reason::InvalidArgument, "this kind of token cannot be renewable"),
     };
-    let is_periodic = grant.kind() == AccessTokenKind::RoleLogin && renewal.max_expires == Time::NEVER;
-    let latest = if is_periodic { renewal.last.after(renewal.ttl) } else { renewal.max_expires };
-    checks::deadline("the token", latest.max(grant.expires), ctx.leader_time, max_ttl)?;
-    if ctx.state.access_token_table().contains(&id) || ctx.state.grant_rejection(grant, ctx.leader_time).is_some() {
+    let is_periodic = grant.kind() == AccessTokenKind::RoleLogin && renewal.max_expires == EarlierDeadline::NEVER;
+    let latest = if is_periodic { ctx.now.at_most(renewal.ttl) } else { renewal.max_expires };
+    checks::deadline("the token", latest.max(grant.expires).time(ctx.now), ctx.now, max_ttl)?;
+    if ctx.state.access_token_table().contains(&id) || ctx.state.grant_rejection(grant, ctx.now).is_some() {
         return refuse(Reason::TokenRejected, "the credential for this token is no longer valid: get a new one");
     }
     prune(ctx);
@@ -419,12 +422,12 @@ fn create_renewable(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant,
     }
     extend_secret_id(ctx, &grant.origin);
     let grant = grant.clone();
-    store(ctx, id, AccessToken { grant, created: ctx.leader_time, revoked: None, link: None, renewal: Some(renewal) })
+    store(ctx, id, AccessToken { grant, created: ctx.now, revoked: None, link: None, renewal: Some(renewal) })
 }
 
 /// Extends a token. It never shortens one, which would need a fence.
 fn renew(ctx: &mut ApplyContext<'_>, id: TokenId, ttl: Option<Millis>) -> HandlerResult {
-    let now = ctx.leader_time;
+    let now = ctx.now;
     let row = ctx.state.access_token(&id).filter(|row| row.grant.principal == *ctx.actor);
     let row = row.filter(|row| ctx.state.access_token_rejection(row, now).is_none());
     let Some((mut row, renewal)) = row.and_then(|row| Some((row.clone(), row.renewal?))) else {
@@ -432,9 +435,9 @@ fn renew(ctx: &mut ApplyContext<'_>, id: TokenId, ttl: Option<Millis>) -> Handle
     };
     extend_secret_id(ctx, &row.grant.origin);
     let ttl = row.period().or(ttl).unwrap_or(renewal.ttl);
-    row.grant.expires = now.after(ttl).min(renewal.max_expires).max(row.grant.expires);
+    row.grant.expires = now.at_most(ttl).min(renewal.max_expires).max(row.grant.expires);
     row.renewal = Some(Renewal { last: now, ..renewal });
-    ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
+    ctx.audit_text("expires", &row.grant.expires.time(ctx.now).to_rfc3339());
     ctx.state.put_access_token(id, row);
     Ok(Reply::Done)
 }
@@ -442,13 +445,13 @@ fn renew(ctx: &mut ApplyContext<'_>, id: TokenId, ttl: Option<Millis>) -> Handle
 /// Extends the secret ID of a login by its period, if it has one and is still valid.
 fn extend_secret_id(ctx: &mut ApplyContext<'_>, origin: &TokenOrigin) {
     let TokenOrigin::SecretIdLogin(id) = origin else { return };
-    let now = ctx.leader_time;
+    let now = ctx.now;
     let Some(mut row) = ctx.state.access_token(id).cloned() else { return };
     let Some(renewal) = row.renewal.filter(|_| row.is_active(now)) else { return };
-    let expires = row.grant.expires.max(now.after(renewal.ttl));
+    let expires = row.grant.expires.max(now.at_most(renewal.ttl));
     row.grant.expires = expires;
     row.renewal = Some(Renewal { last: now, ..renewal });
-    ctx.audit_text("secret_id_expires", &expires.to_rfc3339());
+    ctx.audit_text("secret_id_expires", &expires.time(now).to_rfc3339());
     ctx.state.put_access_token(*id, row);
 }
 
@@ -461,14 +464,8 @@ fn check_own(ctx: &ApplyContext<'_>, grant: &TokenGrant) -> Result<(), Refusal> 
 
 /// Deletes the old rows. Creating a token does this, so their number is bounded without a background task.
 fn prune(ctx: &mut ApplyContext<'_>) {
-    // An unconfirmed clock jump counts only if the table is full, and only for tokens that need no admin to replace.
-    let earliest = ctx.state.earliest_time();
-    let is_full = ctx.state.access_token_table().len() >= ACCESS_TOKENS_MAX;
-    let is_replaceable = |id: &TokenId| ctx.state.access_token(id).is_some_and(|row| !row.grant.kind().is_long_lived());
-    let last = if is_full { ctx.now } else { earliest };
-    let due = ctx.state.indexes().access_tokens.prune_times.iter().take_while(|(time, _)| *time <= last);
-    let due: Vec<TokenId> =
-        due.filter(|(time, id)| *time <= earliest || is_replaceable(id)).map(|(_, id)| *id).collect();
+    let rows = ctx.state.indexes().access_tokens.prune_times.iter();
+    let due: Vec<TokenId> = rows.take_while(|(time, _)| *time <= ctx.now.running).map(|(_, id)| *id).collect();
     for id in &due {
         ctx.state.remove_access_token(id);
     }
@@ -477,11 +474,12 @@ fn prune(ctx: &mut ApplyContext<'_>) {
 fn store(ctx: &mut ApplyContext<'_>, id: TokenId, row: AccessToken) -> HandlerResult {
     ctx.audit_text("holder", &row.grant.principal.to_string());
     ctx.audit_text("kind", row.grant.kind().as_str());
-    ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
+    ctx.audit_text("expires", &row.grant.expires.time(ctx.now).to_rfc3339());
     if let Some(period) = row.period() {
         ctx.audit_count("period_ms", period.0);
     } else if row.grant.kind().is_long_lived() {
-        ctx.audit_count("ttl_ms", row.grant.expires.since(row.created).0);
+        // Rounded down to seconds, because the leader's clock may be slightly ahead.
+        ctx.audit_count("ttl_ms", row.grant.expires.remaining(ctx.now).0 / 1_000 * 1_000);
     }
     ctx.state.put_access_token(id, row);
     Ok(Reply::Done)
@@ -491,18 +489,18 @@ fn create_link(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, code
     if grant.kind() != AccessTokenKind::Created {
         return refuse(Reason::InvalidArgument, "a login link can grant only an access token of its creator");
     }
-    let expires = ctx.leader_time.after(LOGIN_LINK_TTL).min(grant.expires);
+    let expires = ctx.now.at_most(LOGIN_LINK_TTL).min(grant.expires);
     create(ctx, id, grant, Some(LoginLink { code_hash, expires, is_redeemed: false }), None)
 }
 
 fn redeem_link(ctx: &mut ApplyContext<'_>, id: TokenId, code_hash: &[u8; 32]) -> HandlerResult {
-    let row = ctx.state.linked_access_token(&id, code_hash, ctx.leader_time);
+    let row = ctx.state.linked_access_token(&id, code_hash, ctx.now);
     let row = row.filter(|row| row.grant.principal == *ctx.actor && row.unredeemed_link().is_some());
     let Some(row) = row.cloned() else {
         return refuse(Reason::TokenRejected, "the login link is invalid, expired or already used: create a new one");
     };
     let link = row.link.map(|link| LoginLink { is_redeemed: true, ..link });
-    ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
+    ctx.audit_text("expires", &row.grant.expires.time(ctx.now).to_rfc3339());
     ctx.state.put_access_token(id, AccessToken { link, ..row });
     Ok(Reply::Done)
 }

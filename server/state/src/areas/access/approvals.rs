@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use types::approvals::{
     RESET_NOTE, awaiting_signatures, change_bytes, is_atomic, plan_bytes, reset_bytes, signed_bytes,
 };
-use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind, Revision, Time};
+use types::{Action, EarlierDeadline, Moment, OperatorName, Principal, Reason, Refusal, ResourceKind, Revision};
 
 use super::join_tokens;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
@@ -124,10 +124,10 @@ impl State {
         &self,
         after: Option<Revision>,
         size: usize,
-        leader_time: Time,
+        now: Moment,
     ) -> Page<(Revision, &PendingChange), Revision> {
         let from = after.map_or(Revision::NONE, |after| Revision(after.0.saturating_add(1)));
-        let pending = self.approval_table().range(from..).filter(|(_, row)| is_pending(self, row, leader_time));
+        let pending = self.approval_table().range(from..).filter(|(_, row)| row.is_pending(now));
         page(pending.map(|(approval_id, row)| (*approval_id, row)), size, |(approval_id, _)| *approval_id)
     }
 
@@ -136,44 +136,37 @@ impl State {
         self.step_table().range((approval_id, 0)..=(approval_id, u32::MAX)).map(|(_, step)| step)
     }
 
-    /// Returns the time at which an approval request expires.
-    #[must_use]
-    pub fn approval_expiry(row: &PendingChange) -> Time {
-        row.requested_at.after(APPROVAL_TTL)
-    }
-
     /// Returns whether an approval's requester currently counts as its first approver.
     #[must_use]
-    pub fn requester_counts(&self, row: &PendingChange, leader_time: Time) -> bool {
+    pub fn requester_counts(&self, row: &PendingChange, now: Moment) -> bool {
         row.kind == RequesterKind::Approver
             && matches!(&row.requester, Principal::Operator(name) if self.is_admin(name))
-            && self.check_credential(&row.requester, leader_time.max(self.latest_time())).is_ok()
+            && self.check_credential(&row.requester, now).is_ok()
     }
 
     /// Returns the number of signatures that an approval needs in all.
     #[must_use]
-    pub fn required_signatures(&self, row: &PendingChange, leader_time: Time) -> u32 {
-        self.required_approvals().saturating_add(u32::from(!self.requester_counts(row, leader_time)))
+    pub fn required_signatures(&self, row: &PendingChange, now: Moment) -> u32 {
+        self.required_approvals().saturating_add(u32::from(!self.requester_counts(row, now)))
     }
 
     /// Returns the number of signatures that an approval still lacks.
     #[must_use]
-    pub fn missing_signatures(&self, row: &PendingChange, leader_time: Time) -> usize {
-        let given = self.valid_signatures(row, leader_time).count();
-        (self.required_signatures(row, leader_time) as usize).saturating_sub(given)
+    pub fn missing_signatures(&self, row: &PendingChange, now: Moment) -> usize {
+        let given = self.valid_signatures(row, now).count();
+        (self.required_signatures(row, now) as usize).saturating_sub(given)
     }
 
     /// Returns the signatures that currently count: those of valid admins, made with their current key.
     pub fn valid_signatures<'a>(
         &'a self,
         row: &'a PendingChange,
-        leader_time: Time,
+        now: Moment,
     ) -> impl Iterator<Item = (&'a OperatorName, &'a Signature)> {
-        let latest = leader_time.max(self.latest_time());
         row.signatures.iter().filter(move |(name, signature)| {
             let key_matches =
                 self.operator(name).is_some_and(|operator| operator.spki == ca::spki_hash(&signature.spki));
-            let credential = self.check_credential(&Principal::Operator((*name).clone()), latest);
+            let credential = self.check_credential(&Principal::Operator((*name).clone()), now);
             key_matches && credential.is_ok() && self.is_admin(name)
         })
     }
@@ -182,44 +175,40 @@ impl State {
     /// rules. Returns `None` if there are no rules.
     ///
     /// # Errors
-    /// Returns `ApprovalRequired` if signatures are missing, and fails like [`Self::check_time_is_known`].
+    /// Returns `ApprovalRequired` if signatures are missing.
     pub fn check_change_approved(
         &self,
         requester: &Principal,
         request_hash: &[u8; 32],
-        leader_time: Time,
+        now: Moment,
     ) -> Result<Option<Revision>, Refusal> {
         if self.approval_rules().is_none() {
             return Ok(None);
         }
-        match self.approvals_at_step(requester, false, *request_hash, leader_time).next() {
-            Some((approval_id, row)) if self.missing_signatures(row, leader_time) == 0 => {
-                self.check_time_is_known().map(|()| Some(approval_id))
-            }
-            pending => Err(self.approval_required(pending, leader_time)),
+        match self.approvals_at_step(requester, false, *request_hash, now).next() {
+            Some((approval_id, row)) if self.missing_signatures(row, now) == 0 => Ok(Some(approval_id)),
+            pending => Err(self.approval_required(pending, now)),
         }
     }
 
     /// Returns a plan that has all its signatures, and that `actor` may execute.
     ///
     /// # Errors
-    /// Returns `ApprovalRequired` if signatures are missing, `NodeNotReady` if the time is not known, and otherwise
-    /// `NotFound`.
+    /// Returns `ApprovalRequired` if signatures are missing, and otherwise `NotFound`.
     pub fn approved_plan(
         &self,
         approval_id: Revision,
         actor: &Principal,
         is_deployer: bool,
-        leader_time: Time,
+        now: Moment,
     ) -> Result<&PendingChange, Refusal> {
         let row = self
             .approval(approval_id)
-            .filter(|row| row.is_plan && self.may_execute(row, actor, is_deployer, leader_time))
+            .filter(|row| row.is_plan && self.may_execute(row, actor, is_deployer, now))
             .ok_or_else(|| Refusal::not_found(ResourceKind::Approval, &approval_id.0))?;
-        if self.missing_signatures(row, leader_time) > 0 {
-            return Err(self.approval_required(Some((approval_id, row)), leader_time));
+        if self.missing_signatures(row, now) > 0 {
+            return Err(self.approval_required(Some((approval_id, row)), now));
         }
-        self.check_time_is_known()?;
         Ok(row)
     }
 
@@ -229,22 +218,22 @@ impl State {
         actor: &'a Principal,
         is_deployer: bool,
         request_hash: [u8; 32],
-        leader_time: Time,
+        now: Moment,
     ) -> impl Iterator<Item = (Revision, &'a PendingChange)> {
         self.approval_table().iter().map(|(approval_id, row)| (*approval_id, row)).filter(move |(_, row)| {
-            row.next_hash == Some(request_hash) && self.may_execute(row, actor, is_deployer, leader_time)
+            row.next_hash == Some(request_hash) && self.may_execute(row, actor, is_deployer, now)
         })
     }
 
     /// Returns whether an approval is pending, and `actor` may execute it. No deployer acts for a suspended requester.
-    pub(crate) fn may_execute(&self, row: &PendingChange, actor: &Principal, is_deployer: bool, now: Time) -> bool {
+    pub(crate) fn may_execute(&self, row: &PendingChange, actor: &Principal, is_deployer: bool, now: Moment) -> bool {
         let is_deputy = row.is_plan && is_deployer && self.suspension_end(&row.requester, now).is_none();
-        (row.requester == *actor || is_deputy) && is_pending(self, row, now)
+        (row.requester == *actor || is_deputy) && row.is_pending(now)
     }
 
     /// Returns the refusal of a request that lacks approval. It names `pending` if that can still get its signatures.
-    pub(crate) fn approval_required(&self, pending: Option<(Revision, &PendingChange)>, leader_time: Time) -> Refusal {
-        let Some((approval_id, row)) = pending.filter(|_| self.check_enough_admins(leader_time).is_ok()) else {
+    pub(crate) fn approval_required(&self, pending: Option<(Revision, &PendingChange)>, now: Moment) -> Refusal {
+        let Some((approval_id, row)) = pending.filter(|_| self.check_enough_admins(now).is_ok()) else {
             let required = self.required_approvals();
             let message = format!(
                 "this change requires approval by other admins: {required} if a break-glass admin requests it with \
@@ -253,16 +242,16 @@ impl State {
             );
             return Refusal::new(Reason::ApprovalRequired, message);
         };
-        let given = self.valid_signatures(row, leader_time).count();
-        let mut refusal = awaiting_signatures(approval_id, given, self.required_signatures(row, leader_time));
+        let given = self.valid_signatures(row, now).count();
+        let mut refusal = awaiting_signatures(approval_id, given, self.required_signatures(row, now));
         if row.reset.is_some() {
             refusal.message = format!("{RESET_NOTE}; {}", refusal.message);
         }
         refusal
     }
 
-    fn check_enough_admins(&self, leader_time: Time) -> Result<(), Refusal> {
-        let count = self.active_admins(leader_time).count();
+    fn check_enough_admins(&self, now: Moment) -> Result<(), Refusal> {
+        let count = self.active_admins(now).count();
         if count > self.required_approvals() as usize {
             return Ok(());
         }
@@ -275,6 +264,16 @@ impl State {
 }
 
 impl PendingChange {
+    /// Returns when the request can no longer be approved or executed.
+    #[must_use]
+    pub const fn expires(&self) -> EarlierDeadline {
+        self.requested_at.at_most(APPROVAL_TTL)
+    }
+
+    pub(crate) fn is_pending(&self, now: Moment) -> bool {
+        !self.expires().has_passed(now)
+    }
+
     /// Returns the hash that approvers sign. It changes with each reset, so that an earlier review does not count.
     #[must_use]
     pub fn signed_hash(&self) -> [u8; 32] {
@@ -322,7 +321,7 @@ fn create_request(
         let message = "approvals are not enabled in this cluster: submit the change directly";
         return refuse(Reason::PreconditionFailed, message);
     }
-    ctx.state.check_enough_admins(ctx.leader_time)?;
+    ctx.state.check_enough_admins(ctx.now)?;
     if kind == RequesterKind::Approver {
         ctx.state.check_break_glass_admin(ctx.actor, "count as an approver")?;
     }
@@ -335,7 +334,7 @@ fn create_request(
     let actor = ctx.actor;
     let table = ctx.state.approval_table();
     let is_replaced = |id: &Revision, row: &PendingChange| row.requester == *actor && replaces.contains(id);
-    let pending = table.iter().filter(|(id, row)| is_pending(ctx.state, row, ctx.leader_time) && !is_replaced(id, row));
+    let pending = table.iter().filter(|(id, row)| row.is_pending(ctx.now) && !is_replaced(id, row));
     let own: Vec<_> = pending.clone().filter(|(_, row)| row.requester == *actor).collect();
     let same_kind: Vec<_> = pending.filter(|(_, row)| row.kind == kind).collect();
     let is_same = |row: &PendingChange| (row.change_hash, row.is_plan, row.completed) == (change_hash, is_plan, 0);
@@ -351,9 +350,7 @@ fn create_request(
         let message = "too many pending approval requests: remove one with `chancery auth approval delete`";
         return refuse(Reason::LimitExceeded, message);
     }
-    // Use only cluster time here, so that a leader with a fast clock cannot delete pending requests.
-    let before = ctx.state.clone();
-    remove_where(ctx.state, |id, row| before.time_since(row.requested_at) >= APPROVAL_TTL || is_replaced(id, row));
+    remove_where(ctx.state, |id, row| row.expires().has_passed_for_good(ctx.now) || is_replaced(id, row));
     let row = PendingChange {
         change_hash,
         next_hash: (!is_atomic(steps.iter().map(|step| step.action))).then(|| first.hash()),
@@ -364,7 +361,6 @@ fn create_request(
         requester: actor.clone(),
         kind,
         requested_at: ctx.now,
-        leader_time: ctx.leader_time.max(ctx.state.latest_time()),
         signatures: BTreeMap::new(),
         reset: None,
     };
@@ -394,7 +390,7 @@ fn approve(ctx: &mut ApplyContext<'_>, approval_id: Revision, spki: &[u8], signa
     if crypto::sign::verify_p256_spki(spki, &signed, signature).is_err() {
         return refuse(Reason::InvalidSignature, "the signature does not match this change and your key");
     }
-    let signature = Signature { at: ctx.now, spki: spki.to_vec(), signature: signature.to_vec() };
+    let signature = Signature { at: ctx.now.wall, spki: spki.to_vec(), signature: signature.to_vec() };
     row.signatures.insert(name.clone(), signature);
     audit_steps(ctx, approval_id, row.step_count);
     ctx.audit_text("requested_by", &row.requester.to_string());
@@ -475,7 +471,7 @@ fn set_rules(ctx: &mut ApplyContext<'_>, required: u32) -> HandlerResult {
     if required == old {
         return Ok(Reply::Done);
     }
-    let admins = ctx.state.active_admins(ctx.leader_time).count();
+    let admins = ctx.state.active_admins(ctx.now).count();
     if required > 0 && admins <= required as usize {
         let message = format!(
             "these rules need {} break-glass admins, but there are only {admins}: enroll more admins first",
@@ -520,13 +516,6 @@ fn audit_steps(ctx: &mut ApplyContext<'_>, approval_id: Revision, step_count: u3
 }
 
 fn find_pending(ctx: &ApplyContext<'_>, approval_id: Revision) -> Result<PendingChange, Refusal> {
-    let row = ctx.state.approval(approval_id).filter(|row| is_pending(ctx.state, row, ctx.leader_time)).cloned();
+    let row = ctx.state.approval(approval_id).filter(|row| row.is_pending(ctx.now)).cloned();
     row.ok_or_else(|| Refusal::not_found(ResourceKind::Approval, &approval_id.0))
-}
-
-/// Whether a request can still be approved and executed. It is valid for `APPROVAL_TTL` by both cluster time and the
-/// latest time that it could be. It is not valid before its creation time, which can happen after a reset.
-pub(crate) fn is_pending(state: &State, row: &PendingChange, leader_time: Time) -> bool {
-    (row.requested_at..State::approval_expiry(row)).contains(&state.time())
-        && leader_time.max(state.latest_time()).since(row.leader_time) < APPROVAL_TTL
 }

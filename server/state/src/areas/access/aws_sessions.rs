@@ -4,7 +4,7 @@
 //! credentials that were created before it are rejected.
 
 use serde::{Deserialize, Serialize};
-use types::{Authentication, IdentityProviderName, NamespaceName, Principal, Revision, Time};
+use types::{Authentication, EarlierDeadline, IdentityProviderName, Moment, NamespaceName, Principal, Revision};
 
 use crate::areas::context::ApplyContext;
 use crate::limits::AWS_REVOCATIONS_MAX;
@@ -30,7 +30,7 @@ pub struct AwsSession {
     /// The last log entry that the issuing node had applied.
     pub created: Revision,
     /// When the credentials expire.
-    pub expires: Time,
+    pub expires: EarlierDeadline,
 }
 
 impl State {
@@ -43,7 +43,7 @@ impl State {
 
     /// Returns why authentic AWS credentials are not accepted at `now`, as the cause in an audit record.
     #[must_use]
-    pub fn aws_session_rejection(&self, session: &AwsSession, now: Time) -> Option<&'static str> {
+    pub fn aws_session_rejection(&self, session: &AwsSession, now: Moment) -> Option<&'static str> {
         let AwsSession { principal, authentication, origin, key_hash, created, .. } = session;
         let is_revoked = |key: &Principal| self.aws_revocation_table().get(key).is_some_and(|entry| created < entry);
         let has_lost_provider = match (principal, origin) {
@@ -54,7 +54,7 @@ impl State {
             }
             _ => false,
         };
-        if now >= session.expires {
+        if session.expires.has_passed(now) {
             Some("expired")
         } else if has_lost_provider || is_revoked(&EVERYONE) || is_revoked(&principal.lowercase()) {
             Some("revoked")

@@ -6,7 +6,7 @@
 //! clear it. Users and members of groups cannot remove a mark, because the server lets only break-glass admins create
 //! or change a break-glass admin.
 
-use types::{Binding, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time};
+use types::{Binding, Moment, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -23,7 +23,7 @@ impl State {
     }
 
     /// Returns the operators that are valid at `now` and still carry a break-glass recovery mark.
-    pub fn recovered_admins(&self, now: Time) -> impl Iterator<Item = &OperatorName> {
+    pub fn recovered_admins(&self, now: Moment) -> impl Iterator<Item = &OperatorName> {
         let recovered = self.recovery_table().iter().map(|(name, _)| name);
         recovered.filter(move |name| self.check_credential(&Principal::Operator((*name).clone()), now).is_ok())
     }
@@ -66,7 +66,7 @@ pub(crate) fn recover(
             ),
         );
     }
-    checks::enrollment_expiry(expires, ctx.now)?;
+    let deadline = checks::enrollment_expiry(expires, ctx.now)?;
     checks::spki_available(ctx.state, &spki, &principal)?;
     checks::capacity("operators", ctx.state.operator_table().len(), OPERATORS_MAX + RECOVERY_RESERVE)?;
     let bindings_max = ctx.state.limits().bindings as usize + RECOVERY_RESERVE;
@@ -75,9 +75,9 @@ pub(crate) fn recover(
     let revision = ctx.revision;
     ctx.state.put_operator(
         name.clone(),
-        Operator { spki, enrolled: now, renewed: None, expires, revoked: None, suspended_until: None, revision },
+        Operator { spki, enrolled: now.wall, expires: deadline, revoked: None, suspended_until: None, revision },
     );
-    ctx.state.put_binding(binding, RoleGrant { at: now, expires: None, revision, budget: None });
+    ctx.state.put_binding(binding, RoleGrant { at: now.wall, expires: None, revision, budget: None });
     let mark = Recovery { at: now, seal_proof: seal_proof.clone(), marked_by: None, admins_added: None, revision };
     ctx.state.put_recovery(name.clone(), mark);
     ctx.bump_global_revision();
@@ -96,7 +96,7 @@ pub(super) fn is_restoring_quorum(ctx: &ApprovalContext<'_>) -> bool {
     let Principal::Operator(actor) = ctx.actor else { return false };
     let state = ctx.state;
     let Some(mark) = state.recovery(actor).filter(|mark| mark.marked_by.is_none()) else { return false };
-    ctx.leader_time.max(state.latest_time()) < mark.at.after(RECOVERY_APPROVAL_WAIVER)
+    !mark.at.at_most(RECOVERY_APPROVAL_WAIVER).has_passed(state.now())
         && mark.admins_added.unwrap_or(0) <= state.required_approvals()
 }
 

@@ -1,6 +1,6 @@
 //! Finds the owner of a public key, and checks whether its credential is valid.
 
-use types::{Principal, SpkiHash, Time};
+use types::{EarlierDeadline, Moment, Principal, SpkiHash};
 
 use crate::store::State;
 
@@ -32,12 +32,11 @@ impl State {
         self.indexes().spkis.get(spki).or_else(|| self.revoked_spki_table().get(spki))
     }
 
-    /// Returns the operator, agent or node that owns a public key. `now` should be the later of cluster time and the
-    /// node's own clock.
+    /// Returns the operator, agent or node that owns a public key.
     ///
     /// # Errors
     /// Returns an error if the key is unknown, revoked or expired.
-    pub fn principal_by_spki(&self, spki: &SpkiHash, now: Time) -> Result<Principal, CredentialError> {
+    pub fn principal_by_spki(&self, spki: &SpkiHash, now: Moment) -> Result<Principal, CredentialError> {
         let Some(principal) = self.indexes().spkis.get(spki) else {
             let is_revoked = self.revoked_spki_table().contains(spki);
             return Err(if is_revoked { CredentialError::Revoked } else { CredentialError::Unknown });
@@ -50,19 +49,19 @@ impl State {
     ///
     /// # Errors
     /// Returns an error if the principal is unknown, revoked or expired.
-    pub fn check_credential(&self, principal: &Principal, now: Time) -> Result<(), CredentialError> {
-        let (revoked, expires) = match principal {
+    pub fn check_credential(&self, principal: &Principal, now: Moment) -> Result<(), CredentialError> {
+        let (is_revoked, expires) = match principal {
             Principal::Operator(name) => {
                 let row = self.operator(name).ok_or(CredentialError::Unknown)?;
-                (row.revoked, row.expires)
+                (row.revoked.is_some(), row.expires)
             }
             Principal::Agent(name) => {
                 let row = self.agent(name).ok_or(CredentialError::Unknown)?;
-                (row.revoked, row.expires)
+                (row.revoked.is_some(), row.expires)
             }
             Principal::Node(id) => {
                 self.node(*id).ok_or(CredentialError::Unknown)?;
-                (None, Time::NEVER)
+                (false, EarlierDeadline::NEVER)
             }
             Principal::Workload(_)
             | Principal::User(_)
@@ -75,10 +74,9 @@ impl State {
             | Principal::Seal
             | Principal::Unauthenticated => return Err(CredentialError::Unknown),
         };
-        match revoked {
-            Some(_) => Err(CredentialError::Revoked),
-            None if now >= expires => Err(CredentialError::Expired),
-            None => Ok(()),
+        if is_revoked {
+            return Err(CredentialError::Revoked);
         }
+        if expires.has_passed(now) { Err(CredentialError::Expired) } else { Ok(()) }
     }
 }

@@ -78,7 +78,7 @@ impl State {
     #[must_use]
     pub fn claimed_groups(&self, principal: &Principal) -> BTreeSet<String> {
         let rows = self.access_token_table().iter().map(|(_, row)| row);
-        let own = rows.filter(|row| row.grant.principal == *principal && row.is_active(self.time()));
+        let own = rows.filter(|row| row.grant.principal == *principal && row.is_active(self.now()));
         own.flat_map(|row| row.grant.authentication.external_groups.iter().cloned()).collect()
     }
 
@@ -135,7 +135,7 @@ pub(super) fn rename_members(ctx: &mut ApplyContext<'_>, renamed: impl Fn(&Membe
     for name in &groups {
         let Some(row) = ctx.state.group(name).cloned() else { continue };
         let members = row.members.iter().map(|member| renamed(member).unwrap_or_else(|| member.clone())).collect();
-        ctx.state.put_group(name.clone(), Group { members, updated: ctx.now, revision: ctx.revision, ..row });
+        ctx.state.put_group(name.clone(), Group { members, updated: ctx.now.wall, revision: ctx.revision, ..row });
         ctx.bump_global_revision();
     }
     ctx.audit_changes(&Values::new(), &Values::new().list("groups", &groups));
@@ -162,7 +162,7 @@ fn remove_from(ctx: &mut ApplyContext<'_>, groups: &BTreeSet<GroupName>, is_remo
     for name in groups {
         let Some(mut row) = ctx.state.group(name).cloned() else { continue };
         row.members.retain(|member| !is_removed(member));
-        ctx.state.put_group(name.clone(), Group { updated: ctx.now, revision: ctx.revision, ..row });
+        ctx.state.put_group(name.clone(), Group { updated: ctx.now.wall, revision: ctx.revision, ..row });
         ctx.bump_global_revision();
     }
     ctx.audit_changes(&Values::new().list("groups", groups), &Values::new());
@@ -232,7 +232,7 @@ fn write(
         }
     }
     let could_gain = !has_requester(ctx, name) && !ctx.state.has_admin_role(ctx.requester);
-    ctx.state.put_group(name.clone(), Group { members, description, updated: ctx.now, revision: ctx.revision });
+    ctx.state.put_group(name.clone(), Group { members, description, updated: ctx.now.wall, revision: ctx.revision });
     if could_gain && has_requester(ctx, name) {
         audit_own_access(ctx);
     }

@@ -157,7 +157,7 @@ fn set(ctx: &mut ApplyContext<'_>, name: &IdentityProviderName, provider: &Provi
         }
     }
     let revision = ctx.revision;
-    let updated = ctx.now;
+    let updated = ctx.now.wall;
     ctx.state.put_identity_provider(
         name.clone(),
         IdentityProvider { config: provider, revision, set_revision: revision, updated, fetch_error: None },

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use types::{
-    Action, AgentName, Binding, NamespaceName, Principal, Reason, Refusal, ResourceKind, Role, Scope, Time, TokenId,
+    Action, AgentName, Binding, Moment, NamespaceName, Principal, Reason, Refusal, ResourceKind, Role, Scope, Time,
+    TokenId,
 };
 
 use super::roles;
@@ -45,25 +46,25 @@ impl State {
         self.token_table().get(id)
     }
 
-    /// Returns the join tokens to delete, oldest first. A clock jump counts only if the table is full.
+    /// Returns the join tokens that have expired for good, oldest first.
     fn expired_tokens(&self) -> impl Iterator<Item = TokenId> {
-        let now = if self.token_table().len() >= JOIN_TOKENS_MAX { self.time() } else { self.earliest_time() };
-        self.indexes().token_expiries.iter().take_while(move |(expires, _)| *expires <= now).map(|(_, id)| *id)
+        self.indexes().token_expiries.iter().take_while(|(end, _)| *end <= self.now().running).map(|(_, id)| *id)
     }
 
     /// Whether a token can be redeemed at `now`: it has not expired, and its creator could still create it.
     #[must_use]
-    pub fn is_token_usable(&self, token: &Token, now: Time) -> bool {
+    pub fn is_token_usable(&self, token: &Token, now: Moment) -> bool {
         let Principal::Operator(creator) = &token.created_by else { return false };
-        let now = now.max(self.latest_time());
-        now < token.expires && self.is_admin(creator) && self.check_credential(&token.created_by, now).is_ok()
+        !token.expires.has_passed(now)
+            && self.is_admin(creator)
+            && self.check_credential(&token.created_by, now).is_ok()
     }
 
     /// The tokens that can be redeemed now, ordered by id.
     #[must_use]
     pub fn usable_tokens(&self, after: Option<&TokenId>, size: usize) -> Page<(&TokenId, &Token), TokenId> {
         let tokens = self.token_table().range(range_after(after));
-        page(tokens.filter(|(_, token)| self.is_token_usable(token, self.time())), size, |(id, _)| **id)
+        page(tokens.filter(|(_, token)| self.is_token_usable(token, self.now())), size, |(id, _)| **id)
     }
 }
 
@@ -84,7 +85,7 @@ pub(crate) fn create(
     expires: Time,
     allowed_namespaces: &[NamespaceName],
 ) -> HandlerResult {
-    checks::deadline("a join token", expires, ctx.now, JOIN_TOKEN_TTL_MAX)?;
+    let deadline = checks::deadline("a join token", expires, ctx.now, JOIN_TOKEN_TTL_MAX)?;
     if ctx.state.token_table().contains(&id) {
         return refuse(Reason::AlreadyExists, "the token ID is already in use: generate another");
     }
@@ -97,7 +98,11 @@ pub(crate) fn create(
         ctx.state.find_node(*old)?;
     }
     let expired = ctx.state.expired_tokens().take(PRUNED_PER_ENTRY).collect::<Vec<_>>();
-    checks::capacity("join tokens", ctx.state.token_table().len().saturating_sub(expired.len()), JOIN_TOKENS_MAX)?;
+    if ctx.state.token_table().len() >= JOIN_TOKENS_MAX {
+        // Tokens that expired during downtime are still stored, and must not block new ones.
+        let unexpired = ctx.state.token_table().iter().filter(|(_, row)| !row.expires.has_passed(ctx.now));
+        checks::capacity("join tokens", unexpired.count(), JOIN_TOKENS_MAX)?;
+    }
     let bindings = match kind {
         JoinKind::Agent(name) => missing_deliverer_bindings(ctx.state, name, allowed_namespaces)?,
         JoinKind::Node | JoinKind::Replacement(_) if allowed_namespaces.is_empty() => Vec::new(),
@@ -111,7 +116,7 @@ pub(crate) fn create(
     for old in &expired {
         ctx.state.remove_token(old);
     }
-    let row = Token { secret_hash, kind: kind.clone(), expires, created_by: ctx.actor.clone() };
+    let row = Token { secret_hash, kind: kind.clone(), expires: deadline, created_by: ctx.actor.clone() };
     ctx.state.put_token(id, row);
     ctx.audit_text("token_for", &join_kind(kind));
     ctx.audit_text("expires", &expires.to_rfc3339());

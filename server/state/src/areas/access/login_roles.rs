@@ -134,7 +134,7 @@ fn set(ctx: &mut ApplyContext<'_>, name: &LoginRoleName, settings: &LoginRoleSet
         let count = access_tokens::revoke_where(ctx, |_, grant| is_login(grant));
         ctx.audit_count("revoked_tokens", count);
     }
-    let row = LoginRole { settings: settings.clone(), updated: ctx.now, revision: ctx.revision };
+    let row = LoginRole { settings: settings.clone(), updated: ctx.now.wall, revision: ctx.revision };
     ctx.state.put_login_role(name.clone(), row);
     ctx.bump_global_revision();
     Ok(Reply::Done)

@@ -169,7 +169,12 @@ impl MeshFeed {
             let old = if self.has_postures { old } else { &EMPTY.state };
             let new = if has_postures { new } else { &EMPTY.state };
             let postures = new.posture_table().changes_since(old.posture_table());
-            own.extend(postures.map(|(agent, _, row)| MeshChange::Posture(agent.clone(), row.cloned())));
+            let mut agents: BTreeSet<_> = postures.map(|(agent, _, _)| agent).collect();
+            if was_time_set(old, new) {
+                let all = new.posture_table().iter().map(|(agent, _)| agent);
+                agents.extend(all.filter(|agent| old.posture(agent) != new.posture(agent)));
+            }
+            own.extend(agents.into_iter().map(|agent| MeshChange::Posture(agent.clone(), new.posture(agent))));
         }
         parts.extend((!own.is_empty()).then(|| encode(&own)));
         let json = join(parts)?;
@@ -195,7 +200,7 @@ impl State {
         after: Option<&AgentName>,
         size: usize,
     ) -> Page<(AgentName, BTreeSet<NamespaceName>), AgentName> {
-        let now = self.time();
+        let now = self.now();
         let mesh_namespaces = |parent: Parent| {
             let entries = self.entries_with_parent(parent, None);
             let entries = entries.filter(|(_, _, row)| row.spec().mesh.is_some() && !row.has_expired(now));
@@ -269,6 +274,11 @@ impl State {
 pub(crate) fn may_read_posture(policies: &PolicySet) -> bool {
     let mut documents = policies.documents.values();
     documents.any(|document| ["posture", r"\u", r"\x"].into_iter().any(|text| document.text.contains(text)))
+}
+
+/// Returns whether wall time was set between two states. That can move the times in signals and postures.
+fn was_time_set(old: &State, new: &State) -> bool {
+    old.now().after(new.now().running.since(old.now().running)) != new.now()
 }
 
 fn encode(changes: &[MeshChange]) -> Encoded {
@@ -347,6 +357,10 @@ fn add_credential_changes(old: &State, new: &State, agent: Option<&AgentName>, c
     }
     let signals = new.signals_table().changes_since(old.signals_table());
     let mut principals: BTreeSet<Principal> = signals.map(|(principal, _, _)| principal.clone()).collect();
+    if was_time_set(old, new) {
+        let all = new.signals().map(|(principal, _)| principal);
+        principals.extend(all.filter(|principal| old.mesh_signals(principal) != new.mesh_signals(principal)).cloned());
+    }
     let revocations = new.revocation_table().changes_since(old.revocation_table());
     let mut namespaces: BTreeSet<NamespaceName> = revocations.map(|((namespace, _), _, _)| namespace.clone()).collect();
     // Automated responses are sent as signals and quarantines, which agents of every version understand.

@@ -1,7 +1,7 @@
 //! Enrolls, renews, suspends and revokes operators. An operator is a person or automation, identified by the hash of
 //! its public key and enrolled for at most a year.
 
-use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time};
+use types::{Action, Millis, Moment, OperatorName, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
 use super::join_tokens;
 use super::{approvals, break_glass, roles};
@@ -73,9 +73,10 @@ impl State {
 
     /// When the suspension of `principal` ends, if it is an operator that is suspended at `now`.
     #[must_use]
-    pub fn suspension_end(&self, principal: &Principal, now: Time) -> Option<Time> {
+    pub fn suspension_end(&self, principal: &Principal, now: Moment) -> Option<Time> {
         let Principal::Operator(name) = principal else { return None };
-        self.operator(name).filter(|row| row.revoked.is_none())?.suspended_until.filter(|until| now < *until)
+        let until = self.operator(name).filter(|row| row.revoked.is_none())?.suspended_until?;
+        (!until.has_passed(now)).then(|| until.time(now))
     }
 
     /// Returns a page of operators ordered by name, regardless of their status.
@@ -92,12 +93,12 @@ impl State {
 /// Enrolls a new operator, changes the expiry of an existing key, or gives a revoked or expired operator a new key.
 pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: SpkiHash, expires: Time) -> HandlerResult {
     let principal = Principal::Operator(name.clone());
-    checks::enrollment_expiry(expires, ctx.now)?;
+    let expires = checks::enrollment_expiry(expires, ctx.now)?;
     checks::spki_available(ctx.state, &spki, &principal)?;
     let old = ctx.state.operator_table().get(name).cloned();
     match &old {
         None => checks::capacity("operators", ctx.state.operator_table().len(), OPERATORS_MAX)?,
-        Some(old) if old.revoked.is_none() && old.expires > ctx.now && old.spki != spki => {
+        Some(old) if old.revoked.is_none() && !old.expires.has_passed(ctx.now) && old.spki != spki => {
             return refuse(
                 Reason::AlreadyExists,
                 format!("operator `{name}` is enrolled with another key: revoke it first or choose another name"),
@@ -107,10 +108,10 @@ pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: Spki
     }
     // Re-enrolling a valid operator with the same key grants no new access.
     let same_key = old.as_ref().filter(|old| old.spki == spki);
-    let was_valid = same_key.is_some_and(|old| old.revoked.is_none() && old.expires > ctx.now);
+    let was_valid = same_key.is_some_and(|old| old.revoked.is_none() && !old.expires.has_passed(ctx.now));
     let is_same_key = same_key.is_some();
     let suspended_until = same_key.and_then(|old| old.suspended_until);
-    let old_values = old.as_ref().map(values).unwrap_or_default();
+    let old_values = old.as_ref().map(|old| values(old, ctx.now)).unwrap_or_default();
     if let Some(old) = old.filter(|old| old.spki != spki) {
         ctx.state.put_revoked_spki(old.spki, principal.clone());
     }
@@ -120,16 +121,9 @@ pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: Spki
         join_tokens::revoke_created_by(ctx, &principal);
         approvals::delete_requests_of(ctx, &principal);
     }
-    let row = Operator {
-        spki,
-        enrolled: ctx.now,
-        renewed: None,
-        expires,
-        revoked: None,
-        suspended_until,
-        revision: ctx.revision,
-    };
-    ctx.audit_changes(&old_values, &values(&row));
+    let enrolled = ctx.now.wall;
+    let row = Operator { spki, enrolled, expires, revoked: None, suspended_until, revision: ctx.revision };
+    ctx.audit_changes(&old_values, &values(&row, ctx.now));
     ctx.state.put_operator(name.clone(), row);
     break_glass::on_enrolled(ctx, name, was_valid, is_same_key);
     ctx.bump_global_revision();
@@ -147,9 +141,8 @@ pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> Handler
     let principal = Principal::Operator(name.clone());
     roles::check_not_last_admin(ctx, name)?;
     ctx.state.put_revoked_spki(row.spki, principal.clone());
-    ctx.audit_changes(&values(&row), &Values::new());
-    let now = ctx.now;
-    ctx.state.put_operator(name.clone(), Operator { revoked: Some(now), revision: ctx.revision, ..row });
+    ctx.audit_changes(&values(&row, ctx.now), &Values::new());
+    ctx.state.put_operator(name.clone(), Operator { revoked: Some(ctx.now.wall), revision: ctx.revision, ..row });
     ctx.state.remove_recovery(name);
     peer_unseal::cancel_grants_by(ctx, &principal);
     let roles_removed = roles::remove_principal(ctx, &principal);
@@ -168,12 +161,12 @@ pub(crate) fn suspend(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> Handle
         );
         return refuse(Reason::PreconditionFailed, message);
     }
-    if ctx.state.suspension_end(&principal, ctx.leader_time).is_some() {
+    if ctx.state.suspension_end(&principal, ctx.now).is_some() {
         return Ok(Reply::Done);
     }
     join_tokens::revoke_created_by(ctx, &principal);
     peer_unseal::cancel_grants_by(ctx, &principal);
-    let until = ctx.leader_time.after(OPERATOR_SUSPENSION);
+    let until = ctx.now.at_least(OPERATOR_SUSPENSION);
     write(ctx, name, Operator { suspended_until: Some(until), ..row });
     Ok(Reply::Done)
 }
@@ -182,34 +175,33 @@ pub(crate) fn suspend(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> Handle
 pub(crate) fn resume(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> HandlerResult {
     let row = find_unrevoked(ctx, name)?;
     let now = ctx.now;
-    if row.suspended_until.is_none_or(|until| until <= now) {
+    if row.suspended_until.is_none_or(|until| until.has_passed(now)) {
         return refuse(Reason::PreconditionFailed, format!("operator `{name}` is not suspended"));
     }
-    write(ctx, name, Operator { suspended_until: Some(now), ..row });
+    write(ctx, name, Operator { suspended_until: Some(now.at_least(Millis::ZERO)), ..row });
     Ok(Reply::Done)
 }
 
 /// Extends a credential. It cannot shorten one or revive an expired one.
 pub(crate) fn renew(ctx: &mut ApplyContext<'_>, name: &OperatorName, expires: Time) -> HandlerResult {
     let row = find_unrevoked(ctx, name)?;
-    checks::enrollment_expiry(expires, ctx.now)?;
-    if row.expires <= ctx.leader_time {
+    let deadline = checks::enrollment_expiry(expires, ctx.now)?;
+    let old_end = row.expires.time(ctx.now);
+    if row.expires.has_passed(ctx.now) {
         let message = format!(
-            "the credential of operator `{name}` expired at {}: enroll its key again with `chancery auth operator \
-             enroll`",
-            row.expires
+            "the credential of operator `{name}` expired at {old_end}: enroll its key again with `chancery auth \
+             operator enroll`"
         );
         return refuse(Reason::PreconditionFailed, message);
     }
-    if expires < row.expires {
+    if expires < old_end {
         let message = format!(
-            "the credential of operator `{name}` is already valid until {}: use a longer TTL, or shorten it with \
-             `chancery auth operator enroll {name} --public-key-file FILE --ttl DURATION`",
-            row.expires
+            "the credential of operator `{name}` is already valid until {old_end}: use a longer TTL, or shorten it with \
+             `chancery auth operator enroll {name} --public-key-file FILE --ttl DURATION`"
         );
         return refuse(Reason::PreconditionFailed, message);
     }
-    write(ctx, name, Operator { renewed: Some(ctx.now), expires, ..row });
+    write(ctx, name, Operator { expires: deadline.max(row.expires), ..row });
     Ok(Reply::Done)
 }
 
@@ -224,8 +216,8 @@ fn find_unrevoked(ctx: &ApplyContext<'_>, name: &OperatorName) -> Result<Operato
 }
 
 fn write(ctx: &mut ApplyContext<'_>, name: &OperatorName, row: Operator) {
-    let old_values = ctx.state.operator(name).map(values).unwrap_or_default();
-    ctx.audit_changes(&old_values, &values(&row));
+    let old_values = ctx.state.operator(name).map(|old| values(old, ctx.now)).unwrap_or_default();
+    ctx.audit_changes(&old_values, &values(&row, ctx.now));
     ctx.state.put_operator(name.clone(), Operator { revision: ctx.revision, ..row });
     ctx.bump_global_revision();
 }
@@ -243,23 +235,23 @@ fn can_become_approver(ctx: &ApprovalContext<'_>, name: &OperatorName, spki: Spk
 /// suspensions, and a suspended admin can only suspend approvers.
 fn is_emergency_suspension(ctx: &ApprovalContext<'_>, name: &OperatorName) -> bool {
     if !ctx.is_approver(name) {
-        return ctx.state.suspension_end(ctx.actor, ctx.leader_time).is_none();
+        return ctx.state.suspension_end(ctx.actor, ctx.state.now()).is_none();
     }
     let last_end = ctx.state.operator(name).and_then(|row| row.suspended_until);
-    last_end.is_none_or(|end| ctx.leader_time >= end.after(OPERATOR_SUSPENSION_COOLDOWN))
+    last_end.is_none_or(|end| ctx.state.now().running.since(end.running()) >= OPERATOR_SUSPENSION_COOLDOWN)
 }
 
 /// Whether the actor revokes itself, for example after its key was stolen, and leaves enough admins to approve changes.
 fn is_resignation(ctx: &ApprovalContext<'_>, name: &OperatorName) -> bool {
-    let remaining = ctx.state.active_admins(ctx.leader_time).filter(|admin| *admin != name).count();
+    let remaining = ctx.state.active_admins(ctx.state.now()).filter(|admin| *admin != name).count();
     matches!(ctx.actor, Principal::Operator(actor) if actor == name)
         && remaining > ctx.state.required_approvals() as usize
 }
 
 /// Returns an operator's credential for its audit records.
-fn values(row: &Operator) -> Values {
+fn values(row: &Operator, now: Moment) -> Values {
     Values::new()
         .text("spki_sha256", &row.spki.to_hex())
-        .text("expires", &row.expires.to_rfc3339())
-        .list("suspended_until", row.suspended_until.map(|until| until.to_rfc3339()))
+        .text("expires", &row.expires.time(now).to_rfc3339())
+        .list("suspended_until", row.suspended_until.map(|until| until.time(now).to_rfc3339()))
 }

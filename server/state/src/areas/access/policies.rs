@@ -61,7 +61,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> Hand
         let row = PolicyDocument {
             text: text.clone(),
             retired: None,
-            updated: ctx.now,
+            updated: ctx.now.wall,
             updated_by: ctx.actor.clone(),
             revision: ctx.revision,
         };

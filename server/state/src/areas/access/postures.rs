@@ -19,10 +19,10 @@ pub(crate) fn describe(command: &PostureCommand) -> Description<'_> {
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PostureCommand) -> HandlerResult {
     let (PostureCommand::Change { agent, .. } | PostureCommand::Refresh { agent }) = command;
-    if ctx.state.agent(agent).is_none_or(|row| row.revoked.is_some() || ctx.now >= row.expires) {
+    if ctx.state.agent(agent).is_none_or(|row| row.revoked.is_some() || row.expires.has_passed(ctx.now)) {
         return refuse(Reason::CredentialRejected, format!("agent `{agent}` is revoked or its enrollment has expired"));
     }
-    let old = ctx.state.posture(agent).map(|report| report.posture.clone());
+    let old = ctx.state.posture(agent).map(|report| report.posture);
     let posture = match (command, old) {
         (PostureCommand::Change { posture, .. }, old) => {
             posture.check()?;
@@ -35,15 +35,15 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PostureCommand) -> Han
             return refuse(Reason::PreconditionFailed, format!("agent `{agent}` has no posture: report it again"));
         }
     };
-    ctx.state.put_posture(agent.clone(), PostureReport { posture, reported_at: ctx.leader_time });
+    ctx.state.put_posture(agent.clone(), PostureReport { posture, reported_at: ctx.now });
     Ok(Reply::Done)
 }
 
 impl State {
     /// Returns the last posture that an agent reported, however old it is.
     #[must_use]
-    pub fn posture(&self, agent: &AgentName) -> Option<&PostureReport> {
-        self.posture_table().get(agent)
+    pub fn posture(&self, agent: &AgentName) -> Option<PostureReport> {
+        self.posture_table().get(agent).map(|row| row.at(self.now()))
     }
 }
 

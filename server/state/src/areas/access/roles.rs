@@ -8,8 +8,8 @@ use std::ops::Bound;
 
 use types::budget::Disclosure;
 use types::{
-    Action, Binding, Budget, GroupName, KeyName, Member, NamespaceName, OperatorName, Principal, Reason, Refusal,
-    ResourceKind, Role, Scope, Time,
+    Action, Binding, Budget, EarlierDeadline, GroupName, KeyName, Member, Moment, NamespaceName, OperatorName,
+    Principal, Reason, Refusal, ResourceKind, Role, Scope, Time,
 };
 
 use super::join_tokens;
@@ -60,7 +60,7 @@ impl State {
     }
 
     /// Returns the admins that are neither revoked nor expired at `now`.
-    pub(crate) fn active_admins(&self, now: Time) -> impl Iterator<Item = &OperatorName> {
+    pub(crate) fn active_admins(&self, now: Moment) -> impl Iterator<Item = &OperatorName> {
         let is_valid =
             move |name: &OperatorName| self.check_credential(&Principal::Operator(name.clone()), now).is_ok();
         self.operator_table().iter().map(|(name, _)| name).filter(move |name| self.is_admin(name) && is_valid(name))
@@ -84,15 +84,15 @@ impl State {
     /// Whether `principal` holds the admin role at `now`, itself or through a group. `external_groups` is the groups
     /// claim of a user's credential.
     #[must_use]
-    pub fn holds_admin(&self, principal: &Principal, external_groups: &BTreeSet<String>, now: Time) -> bool {
+    pub fn holds_admin(&self, principal: &Principal, external_groups: &BTreeSet<String>, now: Moment) -> bool {
         let groups = self.groups_of(principal, external_groups);
         self.active_bindings(principal, &groups, now).iter().any(|binding| binding.role == Role::Admin)
     }
 
-    /// Like [`Self::holds_admin`] at cluster time, without the groups that only a user's credential names.
+    /// Like [`Self::holds_admin`] at the state's time, without the groups that only a user's credential names.
     #[must_use]
     pub fn has_admin_role(&self, principal: &Principal) -> bool {
-        self.holds_admin(principal, &BTreeSet::new(), self.time())
+        self.holds_admin(principal, &BTreeSet::new(), self.now())
     }
 
     /// Returns the unexpired bindings of a principal and of its `groups`. A group's bindings are left out if the
@@ -102,7 +102,7 @@ impl State {
         &'a self,
         principal: &Principal,
         groups: &BTreeSet<GroupName>,
-        now: Time,
+        now: Moment,
     ) -> Vec<&'a Binding> {
         let mut bindings = Vec::new();
         for holder in std::iter::once(principal.clone()).chain(groups.iter().cloned().map(Principal::Group)) {
@@ -143,7 +143,7 @@ impl State {
         namespace: Option<&NamespaceName>,
         after: Option<&Binding>,
         size: usize,
-        now: Time,
+        now: Moment,
     ) -> Page<&Binding, Binding> {
         let Some(namespace) = namespace else {
             let rows = self.binding_table().range(range_after(after)).filter(|(_, row)| !row.has_expired(now));
@@ -155,27 +155,22 @@ impl State {
         page(bindings.into_iter().flatten().filter(is_active), size, |binding| (*binding).clone())
     }
 
-    /// Returns the expired bindings, oldest first. An unconfirmed clock jump does not count.
-    pub fn bindings_due(&self, now: Time) -> impl Iterator<Item = &Binding> {
-        let expired = self.indexes().binding_expiries.iter().take_while(move |(expires, _)| *expires <= now);
-        expired.map(|(_, binding)| binding).filter(move |binding| self.is_binding_due(binding, now))
-    }
-
-    fn is_binding_due(&self, binding: &Binding, now: Time) -> bool {
-        let earliest = |row: &RoleGrant| now.before(self.time().since(self.earliest_time_for(row.at)));
-        self.role_grant(binding).is_some_and(|row| row.has_expired(earliest(row)))
+    /// Returns the bindings that have expired for good, oldest first.
+    pub fn bindings_due(&self) -> impl Iterator<Item = &Binding> {
+        let expired = self.indexes().binding_expiries.iter().take_while(|(end, _)| *end <= self.now().running);
+        expired.map(|(_, binding)| binding)
     }
 
     /// Whether any admin is valid at `now`. If not, only break-glass recovery can create one.
     #[must_use]
-    pub fn has_admin(&self, now: Time) -> bool {
+    pub fn has_admin(&self, now: Moment) -> bool {
         self.active_admins(now).next().is_some()
     }
 }
 
 /// Adds a permanent binding and bumps the revision of its scope.
 pub(crate) fn put(ctx: &mut ApplyContext<'_>, binding: Binding) {
-    let role_grant = RoleGrant { at: ctx.now, expires: None, revision: ctx.revision, budget: None };
+    let role_grant = RoleGrant { at: ctx.now.wall, expires: None, revision: ctx.revision, budget: None };
     mark_changed(ctx, &binding);
     ctx.state.put_binding(binding, role_grant);
 }
@@ -200,7 +195,7 @@ pub(super) fn rename_principals(ctx: &mut ApplyContext<'_>, renamed: impl Fn(&Pr
     for (principal, old, row) in moved {
         remove(ctx, &old);
         let new = Binding { principal, ..old };
-        let end = |row: &RoleGrant| row.expires.unwrap_or(Time::NEVER);
+        let end = |row: &RoleGrant| row.expires.map_or(Time::NEVER, |expires| expires.time(ctx.now));
         if ctx.state.role_grant(&new).is_none_or(|other| end(other) < end(&row)) {
             ctx.state.put_binding(new, RoleGrant { revision: ctx.revision, ..row });
         }
@@ -303,9 +298,7 @@ fn grant(
     check_role(binding)?;
     new_budget.map(|budget| check_budget(binding.role, budget)).transpose()?;
     check_scope(ctx.state, binding)?;
-    if let Some(expires) = expires {
-        check_expiry(binding, expires, ctx.now)?;
-    }
+    let expires = expires.map(|expires| check_expiry(binding, expires, ctx.now)).transpose()?;
     // `None` if there is no such binding yet.
     let old_expiry = ctx.state.role_grant(binding).map(|row| row.expires);
     let old_budget = ctx.state.role_grant(binding).and_then(|row| row.budget);
@@ -330,7 +323,7 @@ fn grant(
     budgets::audit_if_weakened(ctx, replaced, budget);
     audit_budget(ctx, old_budget, budget);
     mark_changed(ctx, binding);
-    ctx.state.put_binding(binding.clone(), RoleGrant { at: ctx.now, expires, revision: ctx.revision, budget });
+    ctx.state.put_binding(binding.clone(), RoleGrant { at: ctx.now.wall, expires, revision: ctx.revision, budget });
     break_glass::on_role_granted(ctx, binding);
     audit_binding(ctx, binding, old_expiry.flatten(), expires);
     Ok(Reply::Done)
@@ -355,7 +348,7 @@ fn revoke(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
 
 fn prune(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
     let expires = ctx.state.role_grant(binding).and_then(|row| row.expires);
-    if !ctx.state.is_binding_due(binding, ctx.now) {
+    if !expires.is_some_and(|expires| expires.has_passed_for_good(ctx.now)) {
         return refuse(Reason::NotDue, "the role binding is not due for removal");
     }
     ctx.state.remove_binding(binding);
@@ -367,7 +360,7 @@ fn prune(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
 /// Whether the holder of a revoked binding has another one that may allow the calls that its budget limited.
 fn keeps_similar_role(state: &State, revoked: &Binding) -> bool {
     let groups = state.groups_of(&revoked.principal, &BTreeSet::new());
-    state.active_bindings(&revoked.principal, &groups, state.time()).into_iter().any(|other| {
+    state.active_bindings(&revoked.principal, &groups, state.now()).into_iter().any(|other| {
         let may_overlap = match (&other.scope, &revoked.scope) {
             (Scope::Key(..), Scope::Key(..)) => other.scope == revoked.scope,
             (one, another) => one.namespace().zip(another.namespace()).is_none_or(|(one, another)| one == another),
@@ -452,7 +445,7 @@ fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(
     }
 }
 
-fn check_expiry(binding: &Binding, expires: Time, now: Time) -> Result<(), Refusal> {
+fn check_expiry(binding: &Binding, expires: Time, now: Moment) -> Result<EarlierDeadline, Refusal> {
     let message = match (&binding.principal, binding.role) {
         (_, Role::Deliverer) => {
             "the role `deliverer` cannot expire, because workloads would lose their SVIDs: omit the TTL"
@@ -490,10 +483,15 @@ fn mark_changed(ctx: &mut ApplyContext<'_>, binding: &Binding) {
     }
 }
 
-fn audit_binding(ctx: &mut ApplyContext<'_>, binding: &Binding, old_expiry: Option<Time>, new_expiry: Option<Time>) {
+fn audit_binding(
+    ctx: &mut ApplyContext<'_>,
+    binding: &Binding,
+    old_expiry: Option<EarlierDeadline>,
+    new_expiry: Option<EarlierDeadline>,
+) {
     ctx.audit_text("grantee", &binding.principal.to_string());
     ctx.audit_text("role", binding.role.as_str());
-    let values = |expires: Option<Time>| Values::new().list("expires", expires.map(Time::to_rfc3339));
+    let values = |end: Option<EarlierDeadline>| Values::new().list("expires", end.map(|end| end.wall().to_rfc3339()));
     ctx.audit_changes(&values(old_expiry), &values(new_expiry));
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ScimCommand) -> Handle
             let count = ctx.state.indexes().scim.group_counts.get(provider).copied();
             let is_id_taken = ctx.state.scim_group(provider, id).is_some();
             check_new(ctx.state, provider, "groups", count, SCIM_GROUPS_MAX, is_id_taken)?;
-            let empty = ScimGroup { created: ctx.leader_time, ..ScimGroup::default() };
+            let empty = ScimGroup { created: ctx.now.wall, ..ScimGroup::default() };
             put_group(ctx, provider, id, &empty, change)
         }
         ScimCommand::UpdateGroup { provider, id, change } => {
@@ -179,7 +179,7 @@ fn put_user(
     old: Option<&ScimUser>,
     change: &ScimUserChange,
 ) -> HandlerResult {
-    let empty = ScimUser { is_active: true, created: ctx.leader_time, ..ScimUser::default() };
+    let empty = ScimUser { is_active: true, created: ctx.now.wall, ..ScimUser::default() };
     let base = old.unwrap_or(&empty);
     let new = ScimUser {
         user_name: changed_text("userName", change.user_name.as_deref(), &base.user_name)?,
@@ -187,7 +187,7 @@ fn put_user(
         display_name: changed_text("displayName", change.display_name.as_deref(), &base.display_name)?,
         is_active: change.active.unwrap_or(base.is_active),
         is_active_unassigned: change.unassign_active || (base.is_active_unassigned && change.active.is_none()),
-        updated: ctx.leader_time,
+        updated: ctx.now.wall,
         ..base.clone()
     };
     check_name(ctx.state, provider, id, "userName", ScimAttribute::UserName, &new.user_name)?;
@@ -260,7 +260,7 @@ fn put_group(
         display_name: changed_text("displayName", change.display_name.as_deref(), &old.display_name)?,
         external_id: changed_text("externalId", change.external_id.as_deref(), &old.external_id)?,
         created: old.created,
-        updated: ctx.leader_time,
+        updated: ctx.now.wall,
     };
     check_name(ctx.state, provider, id, "displayName", ScimAttribute::GroupDisplayName, &new.display_name)?;
     let is_renamed = new.display_name != old.display_name && !old.display_name.is_empty();
@@ -424,7 +424,7 @@ fn group_values(group: &ScimGroup) -> Values {
 
 #[cfg(test)]
 mod tests {
-    use types::{Principal, Revision, Time};
+    use types::{Moment, Principal, Revision, Time};
 
     use super::*;
 
@@ -439,8 +439,7 @@ mod tests {
             state: &mut state,
             actor: &Principal::IdentityProvider(provider.clone()),
             requester: &Principal::IdentityProvider(provider.clone()),
-            now: Time(1),
-            leader_time: Time(1),
+            now: Moment::start(Time(1)),
             revision: Revision(1),
             effects: Vec::new(),
             detail: audit::Detail::new(),

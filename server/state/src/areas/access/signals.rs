@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use types::{
-    Action, Authentication, IdentityProviderName, Member, Millis, Principal, Reason, Refusal, ResourceKind, Revision,
-    RiskLevel, Time,
+    Action, Authentication, IdentityProviderName, Member, Millis, Moment, Principal, Reason, Refusal, ResourceKind,
+    Revision, RiskLevel, Time,
 };
 
 use super::access_tokens;
@@ -100,7 +100,7 @@ pub(super) fn deactivate<'a>(
     let mut keys = BTreeSet::new();
     for key in identifiers.filter_map(|identifier| Signals::key(provider, identifier)) {
         let mut row = row_of(ctx.state, &key);
-        row.sessions_revoked_at = row.sessions_revoked_at.max(Some(ctx.leader_time));
+        row.sessions_revoked_at = Some(latest(row.sessions_revoked_at, ctx.now));
         // The name may be given to another person, who must not inherit a compliant device.
         row.device_compliant = row.device_compliant.filter(|is_compliant| !is_compliant);
         if !std::mem::replace(&mut row.is_deactivated, true) {
@@ -120,10 +120,10 @@ pub(super) fn revoke_sessions(ctx: &mut ApplyContext<'_>, principal: &Principal)
         return;
     };
     let key = principal.lowercase();
-    let now = ctx.leader_time;
+    let now = ctx.now;
     if ctx.state.signals_table().contains(&key) || ensure_capacity(ctx, Some(provider)).is_ok() {
         let row = row_of(ctx.state, &key);
-        put_row(ctx, key, Signals { sessions_revoked_at: row.sessions_revoked_at.max(Some(now)), ..row });
+        put_row(ctx, key, Signals { sessions_revoked_at: Some(latest(row.sessions_revoked_at, now)), ..row });
     } else {
         revoke_all_sessions(ctx, provider, now);
     }
@@ -134,7 +134,8 @@ pub(super) fn reactivate(ctx: &mut ApplyContext<'_>, provider: &IdentityProvider
     let Some(key) = Signals::key(provider, identifier) else { return };
     let mut row = row_of(ctx.state, &key);
     if std::mem::take(&mut row.is_deactivated) {
-        row.sessions_revoked_at = row.sessions_revoked_at.max(Some(ctx.leader_time.before(Millis::from_secs(1))));
+        let revoked = event_moment(ctx.now.wall.before(Millis::from_secs(1)), ctx.now);
+        row.sessions_revoked_at = Some(latest(row.sessions_revoked_at, revoked));
         put_row(ctx, key, row);
     }
 }
@@ -165,28 +166,33 @@ impl State {
     /// Returns the combined signals that apply to a credential, including the effects of automated responses.
     #[must_use]
     pub fn signals_of(&self, principal: &Principal, authentication: &Authentication) -> Signals {
+        // If the clocks were set back past the authentication, its revocation must not move back with them.
+        let is_in_future = authentication.authenticated_at > Some(self.time().after(SECURITY_EVENT_SKEW_MAX));
+        let now = if is_in_future { Moment { wall: Time::NEVER, ..self.now() } } else { self.now() };
+        let get = |key: &Principal| self.signals_table().get(key).map(|row| row.at(now));
         let stored = match self.signals_table().first() {
-            Some(_) => Signals::lookup(principal, authentication, |key| self.signals_table().get(key)),
+            Some(_) => Signals::lookup(principal, authentication, get),
             None => Signals::default(),
         };
         self.with_responses(principal, stored)
     }
 
     /// Returns all rows of signals, in order of their keys.
-    pub fn signals(&self) -> impl Iterator<Item = (&Principal, &Signals)> {
+    pub fn signals(&self) -> impl Iterator<Item = (&Principal, &Signals<Moment>)> {
         self.signals_table().iter()
     }
 
     /// Returns one page of the rows of signals.
     #[must_use]
-    pub fn signals_after(&self, after: Option<&Principal>, size: usize) -> Page<(&Principal, &Signals), Principal> {
-        page(self.signals_table().range(range_after(after)), size, |(key, _)| (*key).clone())
+    pub fn signals_after(&self, after: Option<&Principal>, size: usize) -> Page<(&Principal, Signals), Principal> {
+        let rows = self.signals_table().range(range_after(after));
+        page(rows.map(|(key, row)| (key, row.at(self.now()))), size, |(key, _)| (*key).clone())
     }
 
     /// Returns the signals stored under a principal's own name.
     #[must_use]
     pub fn stored_signals(&self, principal: &Principal) -> Signals {
-        row_of(self, &principal.lowercase())
+        row_of(self, &principal.lowercase()).at(self.now())
     }
 
     /// Whether [`SignalCommand::Prune`] would remove a row. Reads the whole table.
@@ -199,20 +205,20 @@ impl State {
         self.removable_signals(|_, row| self.has_expired(row))
     }
 
-    fn has_expired(&self, row: &Signals) -> bool {
-        self.time_since(row.updated).0 > SIGNAL_RETENTION.0.saturating_add(SECURITY_EVENT_SKEW_MAX.0)
+    fn has_expired(&self, row: &Signals<Moment>) -> bool {
+        row.updated.after(SECURITY_EVENT_SKEW_MAX).at_least(SIGNAL_RETENTION).has_passed(self.now())
     }
 
     /// Returns the oldest of the rows that `select` accepts and that can be removed without restoring any access.
     /// [`remove_rows`] keeps their session revocations.
-    fn removable_signals(&self, select: impl Fn(&Principal, &Signals) -> bool) -> Vec<Principal> {
+    fn removable_signals(&self, select: impl Fn(&Principal, &Signals<Moment>) -> bool) -> Vec<Principal> {
         let raised = self.signals().filter(|(key, row)| row.risk != RiskLevel::Low && provider_of(key).is_some());
         let oldest_raised = raised.map(|(_, row)| row.risk_revision).min();
         let granted = std::cell::LazyCell::new(|| self.granted_users());
         let jwts = self.login_role_table().iter().filter_map(|(_, row)| row.settings.jwt());
         let long_lived: BTreeSet<_> =
             jwts.filter(|jwt| jwt.conditions.allows_long_lived).map(|jwt| &jwt.provider).collect();
-        let is_needed = |key: &Principal, row: &Signals| match key {
+        let is_needed = |key: &Principal, row: &Signals<Moment>| match key {
             Principal::IdentityProvider(_) => true,
             _ if row.risk != RiskLevel::Low || row.device_compliant.is_some() => true,
             Principal::User(_) if oldest_raised.is_some_and(|raised| raised < row.risk_override) => true,
@@ -227,7 +233,7 @@ impl State {
             _ => false,
         };
         let mut rows: Vec<_> = self.signals().filter(|&(key, row)| select(key, row) && !is_needed(key, row)).collect();
-        rows.sort_by_key(|(_, row)| row.updated);
+        rows.sort_by_key(|(_, row)| row.updated.running);
         rows.into_iter().take(REMOVED_PER_ENTRY).map(|(key, _)| key.clone()).collect()
     }
 
@@ -256,12 +262,12 @@ fn receive(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName, event: &
     if !event.subjects.is_empty() {
         ctx.audit_text("subject", &event.subjects.iter().map(Principal::to_string).collect::<Vec<_>>().join(" "));
     }
+    // Running time starts at the date of `init`, and keeps clocks that are ahead from making every event look old.
+    let is_old = event.time.after(SIGNAL_RETENTION) < ctx.now.wall.min(Time(ctx.now.running.0));
     let result = match event.change {
         None => "ignored",
         // The row of a newer event may have expired. Revocations are exempt, because their order does not matter.
-        Some(change) if change != SignalChange::RevokeSessions && event.time.after(SIGNAL_RETENTION) < ctx.now => {
-            "outdated"
-        }
+        Some(change) if change != SignalChange::RevokeSessions && is_old => "outdated",
         Some(change) => apply_event(ctx, provider, event, change)?,
     };
     ctx.audit_text("result", result);
@@ -275,15 +281,15 @@ fn apply_event(
     event: &SecurityEvent,
     change: SignalChange,
 ) -> Result<&'static str, Refusal> {
-    let is_in_future = event.time > ctx.leader_time.after(SECURITY_EVENT_SKEW_MAX);
-    let time = if is_in_future { whole_seconds(ctx.leader_time) } else { event.time };
+    let moment = event_moment(event.time, ctx.now);
+    let time = moment.time(ctx.now);
     let needs_room = event.subjects.iter().any(|key| !ctx.state.signals_table().contains(key));
     if needs_room && let Err(refusal) = ensure_capacity(ctx, Some(provider)) {
         if change != SignalChange::RevokeSessions {
             return Err(refusal);
         }
-        revoke_all_sessions(ctx, provider, time);
-        revoke_logins(ctx, &event.subjects, time);
+        revoke_all_sessions(ctx, provider, moment);
+        revoke_logins(ctx, &event.subjects, event.time);
         return Ok("applied_to_all_users");
     }
     let id = crypto::hash::sha256(event.id.as_bytes()).first_chunk().copied().map_or(0, u64::from_be_bytes);
@@ -292,22 +298,22 @@ fn apply_event(
     // access.
     let is_quarantined = ctx.state.is_provider_quarantined(provider);
     for key in &event.subjects {
-        let old = row_of(ctx.state, key);
-        let mut row = old.clone();
+        let mut row = row_of(ctx.state, key);
+        let old = row.at(ctx.now);
         match change {
             _ if old.recent_events.contains(&id) => continue,
             SignalChange::DeviceCompliant(true) if is_quarantined => continue,
             SignalChange::Risk(risk) if is_quarantined && risk < old.risk => continue,
             SignalChange::RevokeSessions if old.sessions_revoked_at.map(whole_seconds) <= Some(time) => {
-                row.sessions_revoked_at = old.sessions_revoked_at.max(Some(time));
+                row.sessions_revoked_at = Some(latest(row.sessions_revoked_at, moment));
             }
             SignalChange::DeviceCompliant(is_compliant) if old.device_changed_at <= time => {
                 row.device_compliant = Some(is_compliant);
-                row.device_changed_at = time;
+                row.device_changed_at = moment;
             }
             SignalChange::Risk(risk) if old.risk_changed_at <= time => {
                 row.risk = risk;
-                row.risk_changed_at = time;
+                row.risk_changed_at = moment;
                 row.risk_revision = ctx.revision;
                 row.raised_by = None;
             }
@@ -316,7 +322,7 @@ fn apply_event(
         row.recent_events.insert(0, id);
         row.recent_events.truncate(RECENT_EVENTS_MAX);
         if changed.is_empty() {
-            ctx.audit_changes(&values(&old), &values(&row));
+            ctx.audit_changes(&values(&old), &values(&row.at(ctx.now)));
         }
         put_row(ctx, key.clone(), row);
         changed.insert(key.clone());
@@ -325,7 +331,7 @@ fn apply_event(
         return Ok("outdated");
     }
     if change == SignalChange::RevokeSessions {
-        revoke_logins(ctx, &changed, time);
+        revoke_logins(ctx, &changed, event.time);
     }
     ctx.bump_global_revision();
     Ok("applied")
@@ -373,10 +379,10 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
         raised_by: (risk != RiskLevel::Low).then(|| ctx.actor.clone()),
         risk_revision: ctx.revision,
         risk_override: if provider_of(&key).is_some() { ctx.revision } else { Revision::NONE },
-        risk_changed_at: old.risk_changed_at.max(whole_seconds(ctx.leader_time)),
+        risk_changed_at: latest(Some(old.risk_changed_at), event_moment(whole_seconds(ctx.now.wall), ctx.now)),
         ..old.clone()
     };
-    ctx.audit_changes(&values(&old), &values(&row));
+    ctx.audit_changes(&values(&old.at(ctx.now)), &values(&row.at(ctx.now)));
     put_row(ctx, key, row);
     ctx.bump_global_revision();
     Ok(Reply::Done)
@@ -393,10 +399,10 @@ fn revoke_logins(ctx: &mut ApplyContext<'_>, keys: &BTreeSet<Principal>, time: T
     ctx.audit_nonzero("revoked_tokens", count);
 }
 
-fn revoke_all_sessions(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName, time: Time) {
+fn revoke_all_sessions(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName, time: Moment) {
     let key = Principal::IdentityProvider(provider.clone());
     let row = row_of(ctx.state, &key);
-    put_row(ctx, key, Signals { sessions_revoked_at: row.sessions_revoked_at.max(Some(time)), ..row });
+    put_row(ctx, key, Signals { sessions_revoked_at: Some(latest(row.sessions_revoked_at, time)), ..row });
     ctx.bump_global_revision();
 }
 
@@ -410,12 +416,25 @@ fn remove_rows(ctx: &mut ApplyContext<'_>, keys: &[Principal]) {
     ctx.audit_count("pruned_signals", keys.len() as u64);
 }
 
-fn row_of(state: &State, key: &Principal) -> Signals {
+fn row_of(state: &State, key: &Principal) -> Signals<Moment> {
     state.signals_table().get(key).cloned().unwrap_or_default()
 }
 
-fn put_row(ctx: &mut ApplyContext<'_>, key: Principal, row: Signals) {
-    ctx.state.put_signals(key, Signals { updated: ctx.leader_time, ..row });
+fn put_row(ctx: &mut ApplyContext<'_>, key: Principal, row: Signals<Moment>) {
+    ctx.state.put_signals(key, Signals { updated: ctx.now, ..row });
+}
+
+/// Returns the moment of an event that is dated `time`, and is received at `now`. Running time limits it to the second
+/// of receipt, unless the date is only slightly later.
+fn event_moment(time: Time, now: Moment) -> Moment {
+    let received = whole_seconds(now.wall);
+    let limit = if time > now.wall.after(SECURITY_EVENT_SKEW_MAX) { received } else { time.max(received) };
+    Moment { wall: time, running: now.until(limit).running() }
+}
+
+/// Returns a moment that never appears earlier than either.
+fn latest(old: Option<Moment>, new: Moment) -> Moment {
+    old.map_or(new, |old| Moment { wall: old.wall.max(new.wall), running: old.running.max(new.running) })
 }
 
 /// Rounds down to the resolution of event timestamps, so that an event later in the same second does not look older.
@@ -443,8 +462,7 @@ mod tests {
             state: &mut state,
             actor: &Principal::IdentityProvider(provider.clone()),
             requester: &Principal::IdentityProvider(provider.clone()),
-            now: Time(9_000),
-            leader_time: Time(9_000),
+            now: Moment::start(Time(9_000)),
             revision: Revision(1),
             effects: Vec::new(),
             detail: audit::Detail::new(),
@@ -465,7 +483,8 @@ mod tests {
             let subjects = [key(name)].into();
             let event = SecurityEvent { id, kind, time: Time(time), subjects, change: Some(change) };
             let result = apply_event(&mut ctx, &provider, &event, change).map_err(|refusal| refusal.reason);
-            let signals = ctx.state.signals_of(&key(name), &Authentication::default());
+            let get = |key: &Principal| ctx.state.signals_table().get(key).map(|row| row.at(ctx.now));
+            let signals = Signals::lookup(&key(name), &Authentication::default(), get);
             assert_eq!((result, signals.sessions_revoked_at), (expected, revoked_at.map(Time)), "{name}");
         }
     }

@@ -2,7 +2,7 @@
 
 use ca::acme::{AccountKey, Binding, Problem, ProblemType};
 use types::{
-    AcmeAccountId, AcmeKeyId, AcmeOrderId, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind, Time,
+    AcmeAccountId, AcmeKeyId, AcmeOrderId, CertificateProfileName, Moment, NamespaceName, Reason, Refusal, ResourceKind,
 };
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -63,11 +63,11 @@ impl State {
         namespace: &NamespaceName,
         profile: &CertificateProfileName,
         id: AcmeKeyId,
-        now: Time,
+        now: Moment,
     ) -> Result<&AcmeKey, Refusal> {
         let key = self.acme_key(namespace, id).filter(|key| key.settings.profile == *profile);
         let key = key.ok_or_else(Binding::rejected)?;
-        let problem = if now >= key.settings.expires {
+        let problem = if key.expires().has_passed(now) {
             "has expired"
         } else if key.account_count >= key.settings.max_accounts {
             "has bound as many accounts as it may"
@@ -101,7 +101,7 @@ impl State {
         namespace: &NamespaceName,
         id: AcmeAccountId,
         status: AcmeAccountStatus,
-        now: Time,
+        now: Moment,
     ) -> bool {
         let Ok(row) = self.valid_acme_account(namespace, id).cloned() else { return false };
         self.put_acme_account((namespace.clone(), id), AcmeAccount { status, last_used: now, ..row });
@@ -128,7 +128,7 @@ pub(super) fn create(
     }
     ctx.state.check_can_add_acme_account(namespace)?;
     let binding = binding.ok_or_else(Binding::rejected)?;
-    let acme_key = ctx.state.usable_acme_key(namespace, profile, binding, ctx.leader_time)?.clone();
+    let acme_key = ctx.state.usable_acme_key(namespace, profile, binding, ctx.now)?.clone();
     if ctx.state.acme_account(namespace, id).is_some() {
         return Err(ProblemType::BadNonce.refusal("the nonce was already used: retry with a new one"));
     }
@@ -142,8 +142,8 @@ pub(super) fn create(
         contacts: contacts.to_vec(),
         binding,
         dns_suffixes: acme_key.settings.dns_suffixes.clone(),
-        created: ctx.leader_time,
-        last_used: ctx.leader_time,
+        created: ctx.now.wall,
+        last_used: ctx.now,
     };
     ctx.state.put_acme_account((namespace.clone(), id), row);
     let account_count = acme_key.account_count.saturating_add(1);
@@ -160,7 +160,7 @@ pub(super) fn set_contacts(
     contacts: &[String],
 ) {
     ctx.audit_count("contacts", contacts.len() as u64);
-    let row = AcmeAccount { contacts: contacts.to_vec(), last_used: ctx.leader_time, ..row };
+    let row = AcmeAccount { contacts: contacts.to_vec(), last_used: ctx.now, ..row };
     ctx.state.put_acme_account((namespace.clone(), id), row);
 }
 
@@ -175,7 +175,7 @@ pub(super) fn change_key(
         return Err(Problem::key_in_use(holder));
     }
     ctx.audit_text_change("thumbprint", &row.key.thumbprint().to_string(), &key.thumbprint().to_string());
-    let row = AcmeAccount { key: key.clone(), last_used: ctx.leader_time, ..row };
+    let row = AcmeAccount { key: key.clone(), last_used: ctx.now, ..row };
     ctx.state.put_acme_account((namespace.clone(), id), row);
     Ok(Reply::Done)
 }
@@ -189,7 +189,7 @@ pub(super) fn deactivate(
 ) -> HandlerResult {
     let old =
         ctx.state.acme_account(namespace, id).ok_or_else(|| Refusal::not_found(ResourceKind::AcmeAccount, &id))?.status;
-    if ctx.state.close_acme_account(namespace, id, status, ctx.leader_time) {
+    if ctx.state.close_acme_account(namespace, id, status, ctx.now) {
         ctx.audit_text_change("status", old.as_str(), status.as_str());
     }
     Ok(Reply::Done)

@@ -5,7 +5,7 @@
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, NamespaceName, Reason};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::limits::{ACME_ACCOUNT_IDLE_MAX, ACME_ORDER_TTL, ACME_RETENTION};
+use crate::limits::{ACME_ACCOUNT_IDLE_MAX, ACME_RETENTION};
 use crate::model::{AcmeAccount, AcmeAccountStatus, AcmeKey, AcmeOrder, Reply};
 use crate::store::State;
 
@@ -60,12 +60,13 @@ pub(super) fn is_destroyed(state: &State, namespace: &NamespaceName) -> bool {
 
 /// Returns the rows to remove. Orders come first, so that none outlives its account.
 fn due(state: &State) -> impl Iterator<Item = DueRow> {
-    let is_unused = move |row: &AcmeAccount| match row.status {
-        AcmeAccountStatus::Valid => state.time_since(row.last_used) > ACME_ACCOUNT_IDLE_MAX,
-        AcmeAccountStatus::Deactivated | AcmeAccountStatus::Revoked => state.time_since(row.last_used) > ACME_RETENTION,
+    let now = state.now();
+    let is_unused = move |row: &AcmeAccount| {
+        let period = if row.status == AcmeAccountStatus::Valid { ACME_ACCOUNT_IDLE_MAX } else { ACME_RETENTION };
+        row.last_used.at_least(period).has_passed(now)
     };
-    let has_expired = move |row: &AcmeOrder| row.expires <= state.earliest_time_for(row.expires.before(ACME_ORDER_TTL));
-    let is_old = move |row: &AcmeKey| state.earliest_time_for(row.created).since(row.settings.expires) > ACME_RETENTION;
+    let has_expired = move |row: &AcmeOrder| row.expires.has_passed_for_good(now);
+    let is_old = move |row: &AcmeKey| row.expires().then_at_least(ACME_RETENTION).has_passed(now);
     let orders = state.acme_order_table().iter();
     let orders = orders.filter(move |(key, row)| has_expired(row) || is_destroyed(state, &key.0));
     let accounts = state.acme_account_table().iter();

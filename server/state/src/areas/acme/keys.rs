@@ -58,7 +58,7 @@ pub(super) fn create(
         let message = format!("an ACME key can bind 1 to {ACME_ACCOUNTS_PER_NAMESPACE_MAX} accounts");
         return refuse(Reason::InvalidArgument, message);
     }
-    checks::deadline("an ACME key", *expires, ctx.leader_time, ACME_KEY_TTL_MAX)?;
+    checks::deadline("an ACME key", *expires, ctx.now, ACME_KEY_TTL_MAX)?;
     if ctx.state.acme_key(namespace, id).is_some() {
         return refuse(Reason::AlreadyExists, format!("ACME key `{id}` already exists: use a new request ID"));
     }
@@ -69,8 +69,7 @@ pub(super) fn create(
     let rows = ClusterUse { total: ctx.state.acme_key_table().len(), max: ACME_KEYS_MAX };
     ctx.state.check_cluster_share("ACME keys", namespace, rows, |name| keys_in(ctx.state, name).count())?;
     ctx.audit_changes(&Values::new(), &values(settings));
-    let row =
-        AcmeKey { settings: settings.clone(), account_count: 0, actor: ctx.actor.clone(), created: ctx.leader_time };
+    let row = AcmeKey { settings: settings.clone(), account_count: 0, actor: ctx.actor.clone(), created: ctx.now };
     ctx.state.put_acme_key((namespace.clone(), id), row);
     Ok(Reply::Done)
 }

@@ -137,7 +137,7 @@ fn apply_signed(
             let requester = Principal::AcmeAccount(namespace.clone(), id);
             let is_entitled = ctx.state.certificate(namespace, serial).is_some_and(|row| {
                 row.requester.as_ref() == Some(&requester)
-                    || orders::is_authorized_for(ctx.state, namespace, id, &row.names, ctx.leader_time)
+                    || orders::is_authorized_for(ctx.state, namespace, id, &row.names, ctx.now)
             });
             if !is_entitled {
                 return Err(ProblemType::Unauthorized.refusal(

@@ -4,7 +4,7 @@ use ca::Serial;
 use ca::acme::{ChallengeKind, ProblemType, challenge_token};
 use ca::pki::{CertificateName, RevocationReason};
 use types::{
-    AcmeAccountId, AcmeOrderId, Cause, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind, Time,
+    AcmeAccountId, AcmeOrderId, Cause, CertificateProfileName, Moment, NamespaceName, Reason, Refusal, ResourceKind,
 };
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -40,7 +40,7 @@ pub struct AcmeValidation {
     /// The key authorization or TXT record that proves the claim.
     pub expected: String,
     /// When the client responded.
-    pub since: Time,
+    pub since: Moment,
 }
 
 impl State {
@@ -86,7 +86,7 @@ impl AcmeOrder {
     ///
     /// # Errors
     /// Returns `orderNotReady`.
-    pub fn check_ready(&self, now: Time) -> Result<(), Refusal> {
+    pub fn check_ready(&self, now: Moment) -> Result<(), Refusal> {
         match self.status(now) {
             AcmeStatus::Ready => Ok(()),
             status => Err(ProblemType::OrderNotReady.refusal(&format!("the order is {}, not ready", status.as_str()))),
@@ -122,17 +122,17 @@ pub(super) fn create(
     if ctx.state.acme_order_table().contains(&(namespace.clone(), id)) {
         return Err(ProblemType::BadNonce.refusal("the nonce was already used: retry with a new one"));
     }
-    for evicted in orders_to_evict(ctx.state, namespace, account, names.len(), ctx.leader_time)? {
+    for evicted in orders_to_evict(ctx.state, namespace, account, names.len(), ctx.now)? {
         ctx.state.remove_acme_order(&(namespace.clone(), evicted));
     }
     ctx.detail = std::mem::take(&mut ctx.detail).merge(&Values::new().list("names", names).0);
     let pending =
         |name: &CertificateName| AcmeAuthorization { name: name.clone(), challenge: None, is_deactivated: false };
     let authorizations = names.iter().map(pending).collect();
-    let expires = ctx.leader_time.after(ACME_ORDER_TTL);
+    let expires = ctx.now.at_most(ACME_ORDER_TTL);
     let row = AcmeOrder { account, authorizations, seed, expires, certificate: None };
     ctx.state.put_acme_order((namespace.clone(), id), row);
-    ctx.state.put_acme_account((namespace.clone(), account), AcmeAccount { last_used: ctx.leader_time, ..owner });
+    ctx.state.put_acme_account((namespace.clone(), account), AcmeAccount { last_used: ctx.now, ..owner });
     Ok(Reply::Done)
 }
 
@@ -150,9 +150,9 @@ pub(super) fn respond(
         return Err(Refusal::not_found(ResourceKind::Challenge, &kind.as_str()));
     }
     if authorization.challenge.is_none() {
-        check_active(&order, &authorization, ctx.leader_time)?;
+        check_active(&order, &authorization, ctx.now)?;
         let state = AcmeChallengeState::Processing;
-        authorization.challenge = Some(AcmeChallenge { kind, state, since: ctx.leader_time });
+        authorization.challenge = Some(AcmeChallenge { kind, state, since: ctx.now });
         put_authorization(ctx, namespace, id, order, index, authorization);
     }
     Ok(Reply::Done)
@@ -168,7 +168,7 @@ pub(super) fn deactivate_authorization(
     let order = ctx.state.acme_order(namespace, account, id)?.clone();
     let mut authorization = order.authorization(index)?.clone();
     if !authorization.is_deactivated {
-        check_active(&order, &authorization, ctx.leader_time)?;
+        check_active(&order, &authorization, ctx.now)?;
         authorization.is_deactivated = true;
         put_authorization(ctx, namespace, id, order, index, authorization);
     }
@@ -196,7 +196,7 @@ pub(super) fn record_validation(
         }
     };
     ctx.audit_text("acme_account", &order.account.to_hex());
-    authorization.challenge = Some(AcmeChallenge { kind, state, since: ctx.leader_time });
+    authorization.challenge = Some(AcmeChallenge { kind, state, since: ctx.now });
     put_authorization(ctx, namespace, id, order, index, authorization);
     Ok(Reply::Done)
 }
@@ -217,7 +217,7 @@ pub(super) fn finalize(
         // Two attempts raced. The leader decides again whether this one repeats the other.
         _ => return refuse(Reason::Conflict, "the order has changed: try again"),
     };
-    order.check_ready(ctx.leader_time)?;
+    order.check_ready(ctx.now)?;
     if certificate.names != order.names() {
         return Err(ProblemType::BadCsr.refusal("the certificate's names are not those of the order"));
     }
@@ -245,7 +245,7 @@ pub(super) fn is_authorized_for(
     namespace: &NamespaceName,
     account: AcmeAccountId,
     names: &[CertificateName],
-    now: Time,
+    now: Moment,
 ) -> bool {
     let mut unproven: Vec<&CertificateName> = names.iter().collect();
     for (_, order) in state.acme_orders_of(namespace, account) {
@@ -262,7 +262,7 @@ fn orders_to_evict(
     namespace: &NamespaceName,
     account: AcmeAccountId,
     needed: usize,
-    now: Time,
+    now: Moment,
 ) -> Result<Vec<AcmeOrderId>, Refusal> {
     let mut in_account = 0;
     let mut in_namespace = 0;
@@ -273,7 +273,7 @@ fn orders_to_evict(
         if order.account == account {
             in_account += count;
             if matches!(order.status(now), AcmeStatus::Valid | AcmeStatus::Invalid) {
-                finished.push((order.expires, id, count));
+                finished.push((order.expires.running(), id, count));
             }
         }
     }
@@ -310,7 +310,7 @@ fn orders_to_evict(
     Ok(evicted)
 }
 
-fn check_active(order: &AcmeOrder, authorization: &AcmeAuthorization, now: Time) -> Result<(), Refusal> {
+fn check_active(order: &AcmeOrder, authorization: &AcmeAuthorization, now: Moment) -> Result<(), Refusal> {
     match order.status_of(authorization, now) {
         AcmeStatus::Pending | AcmeStatus::Valid => Ok(()),
         status => {
@@ -330,7 +330,7 @@ fn put_authorization(
     authorization: AcmeAuthorization,
 ) {
     ctx.audit_text("name", &authorization.name.to_string());
-    ctx.audit_text("status", order.status_of(&authorization, ctx.leader_time).as_str());
+    ctx.audit_text("status", order.status_of(&authorization, ctx.now).as_str());
     if let Some(challenge) = &authorization.challenge {
         ctx.audit_text("challenge", challenge.kind.as_str());
     }
@@ -341,7 +341,7 @@ fn put_authorization(
 }
 
 fn validations(state: &State, key: &(NamespaceName, AcmeOrderId)) -> Option<Vec<AcmeValidation>> {
-    let order = state.acme_order_table().get(key).filter(|order| state.time() < order.expires)?;
+    let order = state.acme_order_table().get(key).filter(|order| !order.expires.has_passed(state.now()))?;
     let thumbprint = state.acme_account(&key.0, order.account)?.key.thumbprint();
     let validations = order.authorizations.iter().enumerate().filter_map(|(index, authorization)| {
         let challenge = authorization.processing()?;

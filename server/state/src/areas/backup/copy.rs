@@ -86,7 +86,7 @@ fn replace_previous_cluster_keys(ctx: &mut ApplyContext<'_>, new: &NewCopy) {
     }
     row.step = CompromiseStep::Marked;
     row.api_root = None;
-    row.finished = row.finished.or(Some(ctx.now));
+    row.finished = row.finished.or(Some(ctx.now.wall));
     ctx.state.put_compromise(row);
 }
 

@@ -1,13 +1,12 @@
 //! Handles a restore from backup (`docs/spec/state.md` §8). The restore starts a new generation and quarantines every
 //! namespace, unless the backup log is complete. An admin then releases the namespaces one by one.
 
-use types::{NamespaceName, NodeId, Principal, Reason, Refusal, Revision, Time};
+use types::{NamespaceName, NodeId, Principal, Reason, Refusal, Revision};
 
 use super::access;
 use crate::areas::access::{approvals, join_tokens};
 use crate::areas::audit_logs;
 use crate::areas::checks;
-use crate::areas::cluster::clock;
 use crate::areas::compromise;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::identity::authorities::{self, DeactivationReason};
@@ -23,17 +22,8 @@ use crate::model::{
 /// tokens, and deactivates its authorities. Skips the node IDs and key version numbers that the lost generation may
 /// have assigned after the backup.
 pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -> HandlerResult {
-    let NewGeneration {
-        generation,
-        backup_hash,
-        info,
-        compromised,
-        quarantine,
-        replayed_count,
-        audit_copies,
-        trusted_clock,
-        marker,
-    } = new;
+    let NewGeneration { generation, backup_hash, info, compromised, quarantine, replayed_count, audit_copies, marker } =
+        new;
     let Some(cluster) = ctx.state.cluster().cloned() else {
         return refuse(Reason::NotInitialized, "the backup contains no initialized cluster");
     };
@@ -50,7 +40,7 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     let node = next_node_id(ctx, generations)?;
     checks::spki_available(ctx.state, &info.spki, &Principal::Node(node))?;
 
-    continue_time(ctx, *trusted_clock);
+    ctx.state.progress_mut().time = ctx.now;
     let cause = if backup_hash.is_some() { CloseCause::Restored } else { CloseCause::Forced };
     audit_logs::close_all(ctx, audit_copies, cause);
     remove_all_nodes(ctx);
@@ -68,8 +58,6 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     approvals::delete_all(ctx);
     access::reset(ctx, quarantine.is_none());
     ctx.state.record_generation_end(cluster.generation, Revision(ctx.revision.0.saturating_sub(1)));
-    // A time reset may have changed the row.
-    let cluster = ctx.state.require_cluster()?.clone();
     ctx.state.put_cluster(Cluster { generation: *generation, ..cluster });
     ctx.state.progress_mut().last_node = node;
     let row = Node {
@@ -83,8 +71,7 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     ctx.state.put_node(node, row);
     let keys = skip_versions(ctx, generations);
     // A destruction may have been canceled after the backup.
-    let now = ctx.now;
-    let postponed = destruction::reschedule_all(ctx.state, |scheduled, period| scheduled.restart(period, now));
+    let postponed = destruction::restart_waiting_periods(ctx.state, ctx.now);
     let namespaces = quarantine_namespaces(ctx, *quarantine);
     ctx.bump_global_revision();
     ctx.bump_bundle_revision();
@@ -121,21 +108,6 @@ fn next_node_id(ctx: &ApplyContext<'_>, generations: u64) -> Result<NodeId, Refu
     number.map(NodeId).ok_or_else(|| Refusal::new(Reason::LimitExceeded, "all node IDs have been used"))
 }
 
-/// Continues cluster time from the restoring machine's clock, because no node has reported one in this generation. It
-/// moves backward only to a clock that the operator confirmed, because that extends credentials.
-fn continue_time(ctx: &mut ApplyContext<'_>, trusted_clock: Option<Time>) {
-    match trusted_clock.filter(|clock| *clock < ctx.now) {
-        Some(earlier) => clock::set_time(ctx, earlier),
-        None => ctx.now = ctx.leader_time,
-    }
-    let now = ctx.now;
-    let progress = ctx.state.progress_mut();
-    progress.time = now;
-    progress.pending_jump = None;
-    progress.unconfirmed_jump = None;
-    progress.clock_disagreement = None;
-}
-
 /// Removes all nodes of the lost generation, and lists their committed audit log heads in the audit record.
 fn remove_all_nodes(ctx: &mut ApplyContext<'_>) {
     let nodes: Vec<_> = ctx.state.nodes().map(|(id, node)| (id, node.info.spki)).collect();
@@ -167,7 +139,7 @@ fn quarantine_namespaces(ctx: &mut ApplyContext<'_>, reason: Option<QuarantineRe
     if let Some(reason) = reason {
         let names: Vec<NamespaceName> = ctx.state.undestroyed_namespaces().map(|(name, _)| name.clone()).collect();
         for name in &names {
-            ctx.state.put_quarantine(name.clone(), Quarantine { reason, since: ctx.now, revision: ctx.revision });
+            ctx.state.put_quarantine(name.clone(), Quarantine { reason, since: ctx.now.wall, revision: ctx.revision });
             ctx.bump_namespace_revision(name);
         }
     }

@@ -22,13 +22,12 @@ pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResul
         namespace_id,
         version,
     } = new;
-    // No node has reported a clock yet, so cluster time starts at the first node's clock.
-    let now = ctx.leader_time;
+    let now = ctx.now;
     checks::wrapped(cluster_key_wrapped)?;
     checks::wrapped(namespace_kek_wrapped)?;
     checks::address("peer", &info.peer_address)?;
     checks::address("API", &info.api_address)?;
-    checks::enrollment_expiry(*operator_expires, now)?;
+    let expires = checks::enrollment_expiry(*operator_expires, now)?;
     if *node == NodeId::default() || info.spki == *operator_spki || cluster_spki.is_empty() {
         return refuse(
             Reason::InvalidArgument,
@@ -39,7 +38,6 @@ pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResul
     namespaces::check_settings(&settings)?;
 
     let revision = ctx.revision;
-    ctx.now = now;
     ctx.state.progress_mut().time = now;
     ctx.state.progress_mut().last_node = *node;
     ctx.state.put_cluster(Cluster {
@@ -48,7 +46,7 @@ pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResul
         spki: cluster_spki.clone(),
         key_wrapped: cluster_key_wrapped.clone(),
         generation: Generation::FIRST,
-        created: now,
+        created: now.wall,
     });
     ctx.state.put_node(
         *node,
@@ -57,25 +55,17 @@ pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResul
     let principal = Principal::Operator(operator.clone());
     ctx.state.put_operator(
         operator.clone(),
-        Operator {
-            renewed: None,
-            spki: *operator_spki,
-            enrolled: now,
-            expires: *operator_expires,
-            revoked: None,
-            suspended_until: None,
-            revision,
-        },
+        Operator { spki: *operator_spki, enrolled: now.wall, expires, revoked: None, suspended_until: None, revision },
     );
     ctx.state.put_binding(
         Binding { principal, role: Role::Admin, scope: Scope::Cluster },
-        RoleGrant { at: now, expires: None, revision, budget: None },
+        RoleGrant { at: now.wall, expires: None, revision, budget: None },
     );
     ctx.state.put_namespace(
         NamespaceName::default_namespace(),
         Namespace::new(*namespace_id, settings, namespace_kek_wrapped.clone(), now, revision),
     );
-    ctx.state.put_version_number(Version { number: *version, since: now, revision });
+    ctx.state.put_version_number(Version { number: *version, since: now.wall, revision });
     ctx.bump_global_revision();
     ctx.bump_bundle_revision();
     ctx.audit_text("trust_domain", trust_domain.as_str());

@@ -5,7 +5,6 @@ pub(crate) mod clock;
 mod lease;
 mod limits;
 pub(crate) mod nodes;
-mod rewind;
 mod upgrade;
 
 use types::Action;
@@ -28,15 +27,11 @@ pub(crate) fn describe(command: &ClusterCommand) -> Description<'_> {
             (Action::OpenGeneration, Target::named(format!("clusters/{}", new.cluster)), Actor::LocalAdmin)
         }
         ClusterCommand::RaiseVersion { .. } => (Action::UpgradeCluster, version(), Actor::Caller),
-        // Lease and time changes need no fence (a wait until no node serves the old state). Other fences already allow
-        // for the longer lease duration, whatever the clocks show.
+        // Lease changes need no fence (a wait until no node serves the old state). Other fences already allow for the
+        // longer lease duration.
         ClusterCommand::SetLease { .. } => (Action::SetLease, settings(), Actor::Caller),
         ClusterCommand::SetLimits(_) => (Action::SetLimits, settings(), Actor::Caller),
         ClusterCommand::SettleLease { .. } => (Action::SetLease, Target::cluster(), Actor::AnyNode),
-        ClusterCommand::ResetTime => (Action::ResetTime, Target::cluster(), Actor::Caller),
-        ClusterCommand::RecoverTime(_) => (Action::RecoverTime, Target::cluster(), Actor::SealHolder),
-        ClusterCommand::FollowClocks => (Action::ResetTime, Target::cluster(), Actor::AnyNode),
-        ClusterCommand::ConfirmTime { .. } => (Action::ConfirmTime, Target::cluster(), Actor::Caller),
     };
     Description::new(action, target, actor, Impact::NONE)
 }
@@ -50,9 +45,5 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ClusterCommand) -> Han
         ClusterCommand::SetLease { duration } => lease::set_lease(ctx, *duration),
         ClusterCommand::SettleLease { revision } => lease::settle_lease(ctx, *revision),
         ClusterCommand::SetLimits(new) => limits::set_limits(ctx, *new),
-        ClusterCommand::ResetTime => clock::reset_time(ctx),
-        ClusterCommand::RecoverTime(seal_proof) => clock::recover_time(ctx, seal_proof),
-        ClusterCommand::FollowClocks => clock::follow_clocks(ctx),
-        ClusterCommand::ConfirmTime { to } => clock::confirm_time(ctx, *to),
     }
 }

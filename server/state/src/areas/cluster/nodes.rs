@@ -184,10 +184,9 @@ fn find_admitted(ctx: &ApplyContext<'_>, info: &NodeInfo) -> Option<NodeId> {
     ctx.state.report(node_id).is_none().then_some(node_id)
 }
 
-/// Commits a node's audit log head, updates cluster time from its clock, and updates its API address.
+/// Commits a node's audit log head, counts its clock as a vote, and updates its API address.
 pub(crate) fn report(ctx: &mut ApplyContext<'_>, report: &NodeReport) -> HandlerResult {
-    let NodeReport { node, clock, steady, audit_size, audit_root, api_address, max_version, serves_bundle, .. } =
-        report;
+    let NodeReport { node, clock, audit_size, audit_root, api_address, max_version, serves_bundle, .. } = report;
     let row = ctx.state.find_node(*node)?.clone();
     checks::address("API", api_address)?;
     if let Some(committed) = ctx.state.report(*node) {
@@ -195,18 +194,20 @@ pub(crate) fn report(ctx: &mut ApplyContext<'_>, report: &NodeReport) -> Handler
     }
     let committed = Report {
         clock: *clock,
-        steady: *steady,
+        is_clock_unset: report.is_clock_unset,
         at: ctx.now,
-        // Use the earlier of the two clocks, so that one fast clock cannot make the node seem more recently seen than
-        // it was.
-        last_seen: ctx.leader_time.min(steady.map_or(*clock, |steady| steady.time)),
         audit_size: *audit_size,
         audit_root: *audit_root,
         max_version: *max_version,
         serves_bundle: *serves_bundle,
         revision: ctx.revision,
     };
-    clock::record_report(ctx.state, *node, committed);
+    ctx.state.put_report(*node, committed.clone());
+    clock::follow_majority(ctx.state);
+    // After a stop, the first reports of a majority are the ones that bring wall time up to date.
+    ctx.state.put_report(*node, Report { at: ctx.state.now(), ..committed });
+    audit_logs::note_size(ctx, LogName::Node(*node));
+    audit_logs::note_size(ctx, LogName::Cluster);
     // The node is unsealed, so it no longer needs an unseal grant.
     peer_unseal::cancel_grant_for(ctx, *node);
     if row.info.api_address != *api_address {
@@ -293,7 +294,7 @@ pub(crate) fn remove(
     protection::reconcile_index(ctx);
     peer_unseal::remove_node(ctx, node);
     // The node may hold a lease until it expires, even across a leader change.
-    ctx.state.put_removed_node(node, RemovedNode { at: ctx.now, revision: ctx.revision });
+    ctx.state.put_removed_node(node, RemovedNode { at: ctx.now.wall, revision: ctx.revision });
     let reason = if compromised { DeactivationReason::Compromised } else { DeactivationReason::Lost };
     authorities::deactivate(ctx, |authority| authority.node == node, reason)?;
     clear_replacement(ctx, node);

@@ -19,7 +19,7 @@ pub(crate) fn raise_version(ctx: &mut ApplyContext<'_>, version: u32) -> Handler
             format!("version {version} is not supported by {}: install a newer build there first", outdated.join(", "));
         return refuse(Reason::PreconditionFailed, message);
     }
-    let row = Version { number: version, since: ctx.now, revision: ctx.revision };
+    let row = Version { number: version, since: ctx.now.wall, revision: ctx.revision };
     ctx.state.put_version_number(row);
     ctx.bump_global_revision();
     ctx.audit_count_change("version", current.into(), version.into());

@@ -87,7 +87,7 @@ impl State {
     pub fn has_recovery_rotations_due(&self) -> bool {
         self.compromise_recovery().is_some_and(|row| row.step != CompromiseStep::Marked)
             || self.keys_with_pending_primary().any(|key| key.primary <= key.exposed_through)
-            || self.rotations_due(self.time()).any(|due| due.cause == RotationCause::Compromise)
+            || self.rotations_due(self.now()).any(|due| due.cause == RotationCause::Compromise)
     }
 
     /// Whether the bundle still has a tainted root.

@@ -118,7 +118,7 @@ pub(crate) fn begin(ctx: &mut ApplyContext<'_>, node: Option<NodeId>) {
     let previous_keys = ctx.state.previous_cluster_keys().to_vec();
     ctx.state.put_compromise(CompromiseRecovery {
         nodes,
-        started: ctx.now,
+        started: ctx.now.wall,
         revision: ctx.revision,
         step: CompromiseStep::LeavingRaft,
         api_root: None,
@@ -196,7 +196,7 @@ fn replace_keys(ctx: &mut ApplyContext<'_>, new: &KeyReplacement) -> HandlerResu
         key_wrapped: cluster_key.previous_wrapped.clone(),
         generation: cluster.generation,
         replaced_by: ctx.revision,
-        replaced: ctx.now,
+        replaced: ctx.now.wall,
         is_pinnable: true,
     });
     ctx.state.put_cluster(Cluster { spki: cluster_spki.clone(), key_wrapped: cluster_key.wrapped.clone(), ..cluster });
@@ -267,7 +267,7 @@ fn finish(ctx: &mut ApplyContext<'_>, force: bool) -> HandlerResult {
     let names = ctx.state.api_tls().map(|tls| tls.names.clone()).unwrap_or_default();
     ctx.state.put_api_tls(ApiTls { active: api_root, prepared: None, names });
     row.previous_keys.iter_mut().for_each(|key| key.is_pinnable = false);
-    ctx.state.put_compromise(CompromiseRecovery { finished: Some(ctx.now), ..row });
+    ctx.state.put_compromise(CompromiseRecovery { finished: Some(ctx.now.wall), ..row });
     ctx.bump_trust_revision();
     Ok(Reply::Done)
 }

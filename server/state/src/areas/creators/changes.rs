@@ -132,7 +132,7 @@ impl AccessTables {
         for (id, old, new) in state.access_token_table().changes_since(&self.access_tokens) {
             if let Some(item) = old.or(new).and_then(|row| Item::of_token(*id, row.grant.kind())) {
                 // An expired secret ID can be imported again.
-                changes.add_row(|| item, old, new, |old, new| updated(old.created < new.created));
+                changes.add_row(|| item, old, new, |old, new| updated(old.created != new.created));
             }
         }
         for (group, old, new) in state.group_table().changes_since(&self.groups) {

@@ -10,7 +10,7 @@ mod remaining;
 
 use std::collections::BTreeSet;
 
-use types::{GroupName, Member, OperatorName, PolicyName, Principal, Scope};
+use types::{GroupName, Member, Moment, OperatorName, PolicyName, Principal, Scope, Time};
 
 pub(crate) use self::changes::AccessTables;
 use self::changes::Change;
@@ -53,8 +53,9 @@ pub(crate) fn record(ctx: &mut ApplyContext<'_>, before: &AccessTables, proposal
 /// Revokes the SCIM tokens, login secrets and ACME keys that an operator created itself, and returns their number.
 pub(crate) fn revoke_secrets(ctx: &mut ApplyContext<'_>, operator: &OperatorName) -> u64 {
     let is_own = |item: &AccessItem| ctx.state.creators(item).direct.contains(operator);
-    let secrets: Vec<AccessItem> =
-        remaining::live_secrets(ctx.state, ctx.state.earliest_time()).filter(is_own).collect();
+    // A secret that has expired only by wall time would work again if the clocks went back.
+    let earliest = Moment { wall: Time::EPOCH, ..ctx.now };
+    let secrets: Vec<AccessItem> = remaining::live_secrets(ctx.state, earliest).filter(is_own).collect();
     // The handlers' details describe one item each.
     let detail = std::mem::take(&mut ctx.detail);
     let mut revoke = |item: &AccessItem| match item.clone() {
@@ -142,7 +143,7 @@ fn author_of_caller(state: &State, caller: &Principal, mut groups: BTreeSet<Grou
         _ => None,
     };
     groups.extend(state.groups_of(caller, &BTreeSet::new()));
-    let bindings = state.active_bindings(caller, &groups, state.time());
+    let bindings = state.active_bindings(caller, &groups, state.now());
     let roles = bindings.into_iter().map(|binding| AccessItem::Binding(Box::new(binding.clone())));
     let memberships = groups.into_iter().map(|group| AccessItem::GroupMember(group, Member::Principal(caller.clone())));
     let mut row = inherit(state, &caller.to_string(), credential.into_iter().chain(roles).chain(memberships));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{OperatorName, Time};
+use types::{Moment, OperatorName};
 
 use crate::limits::REMAINING_ACCESS_PER_KIND_MAX;
 use crate::model::{AccessItem, AcmeAccountStatus};
@@ -29,7 +29,7 @@ pub struct RemainingItem {
 }
 
 impl State {
-    /// Returns the items that give access at cluster time, and that `operator` is responsible for. It reads every such
+    /// Returns the items that give access now, and that `operator` is responsible for. It reads every such
     /// item of the cluster.
     #[must_use]
     pub fn remaining_access(&self, operator: &OperatorName) -> RemainingAccess {
@@ -40,7 +40,7 @@ impl State {
             *count = count.saturating_add(1);
             *count
         };
-        for item in live_items(self, self.time()) {
+        for item in live_items(self, self.now()) {
             let row = self.creators(&item);
             let is_direct = row.direct.contains(operator);
             // Any operator may be behind an item from before creators were recorded.
@@ -58,19 +58,19 @@ impl State {
 }
 
 /// Returns the SCIM tokens, login secrets and ACME keys that are valid at `now`, or whose logins are.
-pub(super) fn live_secrets(state: &State, now: Time) -> impl Iterator<Item = AccessItem> {
+pub(super) fn live_secrets(state: &State, now: Moment) -> impl Iterator<Item = AccessItem> {
     let tokens = state
         .access_token_table()
         .iter()
         .filter(move |(id, row)| row.is_active(now) || state.has_active_children(**id, now));
-    let keys = state.acme_key_table().iter().filter(move |(_, row)| now < row.settings.expires);
+    let keys = state.acme_key_table().iter().filter(move |(_, row)| !row.expires().has_passed(now));
     tokens
         .filter_map(|(id, row)| AccessItem::of_token(*id, row.grant.kind()))
         .chain(keys.map(|((ns, id), _)| AccessItem::AcmeKey(ns.clone(), *id)))
 }
 
 /// Returns every item that is neither revoked nor expired at `now`, grouped by kind.
-fn live_items(state: &State, now: Time) -> impl Iterator<Item = AccessItem> {
+fn live_items(state: &State, now: Moment) -> impl Iterator<Item = AccessItem> {
     use AccessItem as Item;
     // An expired operator counts, because it keeps its roles if it is enrolled again.
     let operators = state.operator_table().iter().filter(|(_, row)| row.revoked.is_none());
@@ -80,12 +80,13 @@ fn live_items(state: &State, now: Time) -> impl Iterator<Item = AccessItem> {
     let bindings = state.binding_table().iter().filter(move |(_, row)| !row.has_expired(now));
     let policies =
         state.policy_set_table().iter().flat_map(|(scope, row)| row.documents.keys().map(move |name| (scope, name)));
-    let agents = state.agent_table().iter().filter(move |(_, row)| row.revoked.is_none() && now < row.expires);
+    let agents =
+        state.agent_table().iter().filter(move |(_, row)| row.revoked.is_none() && !row.expires.has_passed(now));
     let entries = state.entry_table().iter().filter(move |(_, row)| !row.has_expired(now));
     let profiles = state.certificate_profile_table().iter();
     let accounts = state.acme_account_table().iter().filter(|(_, row)| row.status == AcmeAccountStatus::Valid);
     let certificates =
-        state.certificate_table().iter().filter(move |(_, row)| row.revocation.is_none() && now < row.not_after);
+        state.certificate_table().iter().filter(move |(_, row)| row.revocation.is_none() && now.wall < row.not_after);
     let kinds: [Box<dyn Iterator<Item = AccessItem>>; 18] = [
         Box::new(operators.map(|(name, _)| Item::Operator(name.clone()))),
         Box::new(state.node_table().iter().map(|(id, _)| Item::Node(*id))),
@@ -112,7 +113,7 @@ fn live_items(state: &State, now: Time) -> impl Iterator<Item = AccessItem> {
 #[cfg(test)]
 mod tests {
     use access::provider::ProviderConfig;
-    use types::{IdentityProviderName, Revision};
+    use types::{IdentityProviderName, Revision, Time};
 
     use super::*;
     use crate::model::IdentityProvider;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use types::{KeyId, NamespaceName, Reason, Revision, SubjectHash, Time};
+use types::{KeyId, Moment, NamespaceName, Reason, Revision, SubjectHash};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::keys::erasure::ErasureStatus;
@@ -32,7 +32,7 @@ impl State {
     }
 
     /// Returns the oldest erasures that are past their retention, each with all its tombstones.
-    fn purge_batch(&self, row: &Namespace, now: Time) -> Batch {
+    fn purge_batch(&self, row: &Namespace, now: Moment) -> Batch {
         let mut batch = Batch { subjects: Vec::new(), receipts: Vec::new() };
         for revision in self.subject_erasures(row).take(SUBJECTS_REMOVED_MAX) {
             let destruction = self.destruction_table().get(&revision);

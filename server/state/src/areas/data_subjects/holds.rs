@@ -120,7 +120,7 @@ fn create(
         return refuse(Reason::LimitExceeded, message);
     }
     let actor = ctx.actor.clone();
-    let created = ctx.now;
+    let created = ctx.now.wall;
     let revision = ctx.revision;
     let hold = Hold { subject, reason: reason.to_owned(), actor, created, revision };
     audit_hold(ctx, &hold);

@@ -143,7 +143,7 @@ fn create(
     }
     let count = new_keys.len() as u64;
     check_capacity(ctx.state, namespace, new_keys.len(), SUBJECT_ROWS_MAX)?;
-    let created = ctx.now;
+    let created = ctx.now.wall;
     let generation = ctx.state.generation();
     let revision = ctx.revision;
     for (subject, key) in new_keys {
@@ -183,7 +183,7 @@ fn erase(
         if let Some(revision) = row.erased_by() {
             earlier_erasures.insert(revision);
         } else {
-            let state = SubjectState::Erased { at: ctx.now, revision: ctx.revision };
+            let state = SubjectState::Erased { at: ctx.now.wall, revision: ctx.revision };
             tombstones.insert(*subject, Subject { state, ..*row });
         }
     }
@@ -281,7 +281,14 @@ mod tests {
         let erased = SubjectState::Erased { at, revision };
         let tombstone = Subject { created: at, generation: Generation::FIRST, revision, state: erased };
         state.put_subject((key, SubjectHash([1; 16])), tombstone);
-        let receipt = Destruction { key, versions: Vec::new(), at, urgent: false, nodes: Vec::new(), root_epoch: 1 };
+        let receipt = Destruction {
+            key,
+            versions: Vec::new(),
+            at: types::Moment::start(at),
+            urgent: false,
+            nodes: Vec::new(),
+            root_epoch: 1,
+        };
         state.put_destruction(revision, receipt);
         let check = |count| check_capacity(&state, &namespace, count, 3).map_err(|refusal| refusal.reason);
         assert_eq!((check(1), check(2)), (Ok(()), Err(Reason::LimitExceeded)));

@@ -28,7 +28,7 @@ impl State {
         let changed = self.entry_table().changes_since(older.entry_table());
         let changed = changed.flat_map(|(_, old, new)| old.into_iter().chain(new));
         let mut names = BTreeSet::new();
-        for entry in changed.chain(self.entries_expired_since(older.time()).map(|(_, _, entry)| entry)) {
+        for entry in changed.chain(self.entries_expired_since(older.now()).map(|(_, _, entry)| entry)) {
             let Parent::Agent(name) = entry.parent() else { return AffectedAgents::All };
             names.insert(name.clone());
         }

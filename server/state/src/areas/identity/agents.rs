@@ -5,7 +5,9 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use ca::Authority;
-use types::{Action, AgentName, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time, TokenId};
+use types::{
+    Action, AgentName, EarlierDeadline, Moment, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time, TokenId,
+};
 
 use crate::areas::access::join_tokens;
 use crate::areas::access::roles;
@@ -54,7 +56,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AgentCommand) -> Handl
 }
 
 impl State {
-    /// Returns the agents that are due for removal. An unconfirmed clock jump does not count.
+    /// Returns the agents that are due for removal.
     ///
     /// - An inactive agent is due only if it also failed to acknowledge a bundle, which shows that the cluster itself
     ///   was running.
@@ -62,19 +64,21 @@ impl State {
     /// - A banned agent is never due.
     /// - No agent is due while its attestor would accept its old evidence, because its row prevents a replay.
     /// - No agent is due while it has a usable join token, because it would join without its roles.
-    pub fn agents_due(&self, now: Time) -> impl Iterator<Item = (&AgentName, &Agent)> {
-        let now = self.without_jump(now);
-        let announced = |held: &&Authority| held.published.is_some_and(|at| at.after(AGENT_ACK_TIMEOUT) <= now);
+    pub fn agents_due(&self, now: Moment) -> impl Iterator<Item = (&AgentName, &Agent)> {
+        let announced =
+            |held: &&Authority| held.published.is_some_and(|at| at.at_least(AGENT_ACK_TIMEOUT).has_passed(now));
         let announced = self.authorities().filter(announced).map(|held| held.published_sequence).max().unwrap_or(0);
         let is_due = move |agent: &Agent| match agent.revoked {
-            None => agent.last_seen.after(AGENT_INACTIVITY_TIMEOUT) <= now && agent.acknowledged < announced,
+            None => {
+                agent.last_seen.at_least(AGENT_INACTIVITY_TIMEOUT).has_passed(now) && agent.acknowledged < announced
+            }
             // Its SVIDs may be valid until then.
-            Some(evicted) => !agent.banned && evicted.after(SVID_TTL_MAX) <= now,
+            Some(evicted) => !agent.banned && evicted.at_least(SVID_TTL_MAX).has_passed(now),
         };
         let has_valid_evidence = move |agent: &Agent| {
             let attestor = agent.admission.as_ref().and_then(|admission| self.attestor(&admission.attestor));
             let last_issued = agent.revoked.unwrap_or(agent.enrolled).after(JWT_LEEWAY);
-            attestor.is_some_and(|row| now.since(last_issued) <= row.attestor.max_evidence_age())
+            attestor.is_some_and(|row| !last_issued.at_least(row.attestor.max_evidence_age()).has_passed(now))
         };
         let joining = LazyCell::new(move || self.agents_with_join_token());
         let due = self.agent_table().iter().filter(move |(_, agent)| is_due(agent) && !has_valid_evidence(agent));
@@ -116,7 +120,7 @@ fn redeem(
     let token = join_tokens::verify(ctx, id, secret_hash)?;
     let JoinKind::Agent(name) = token.kind else { return join_tokens::rejected() };
     let principal = Principal::Agent(name.clone());
-    checks::enrollment_expiry(expires, ctx.now)?;
+    let expires = checks::enrollment_expiry(expires, ctx.now)?;
     checks::spki_available(ctx.state, &spki, &principal)?;
     match ctx.state.agent(&name) {
         None => checks::cluster_limit("agents", ctx.state.agent_table().len(), ctx.state.limits().agents)?,
@@ -139,7 +143,7 @@ pub(crate) fn enroll(
     ctx: &mut ApplyContext<'_>,
     name: &AgentName,
     spki: SpkiHash,
-    expires: Time,
+    expires: EarlierDeadline,
     admission: Option<Admission>,
 ) {
     let principal = Principal::Agent(name.clone());
@@ -204,7 +208,7 @@ fn prune(ctx: &mut ApplyContext<'_>, name: &AgentName) -> HandlerResult {
     ctx.state.remove_agent(name);
     ctx.state.remove_posture(name);
     ctx.bump_global_revision();
-    ctx.audit_text("last_seen", &row.last_seen.to_rfc3339());
+    ctx.audit_text("last_seen", &row.last_seen.wall.to_rfc3339());
     ctx.audit_text_change("spki_sha256", &row.spki.to_hex(), "");
     Ok(Reply::Done)
 }
@@ -214,7 +218,7 @@ fn acknowledge(ctx: &mut ApplyContext<'_>, name: &AgentName, sequence: u64, tain
     let Some(row) = ctx.state.agent(name).cloned() else {
         return Err(Refusal::not_found(ResourceKind::Agent, name));
     };
-    if row.revoked.is_some() || ctx.now >= row.expires {
+    if row.revoked.is_some() || row.expires.has_passed(ctx.now) {
         return refuse(Reason::CredentialRejected, format!("agent `{name}` is revoked or its enrollment has expired"));
     }
     if sequence > ctx.state.bundle_sequence() {
@@ -222,7 +226,7 @@ fn acknowledge(ctx: &mut ApplyContext<'_>, name: &AgentName, sequence: u64, tain
         return refuse(Reason::InvalidArgument, message);
     }
     // Authorities rotate every few days, so a running agent renews its enrollment by acknowledging each new bundle.
-    let expires = ctx.now.after(ENROLLMENT_TTL_MAX);
+    let expires = ctx.now.at_most(ENROLLMENT_TTL_MAX).max(row.expires);
     // An outdated acknowledgment is accepted, but never lowers the stored sequence numbers.
     let updated = Agent {
         acknowledged: row.acknowledged.max(sequence),

@@ -13,7 +13,7 @@ use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
-use crate::limits::{ATTESTORS_MAX, REATTESTATION_INTERVAL_MIN};
+use crate::limits::{ATTESTORS_MAX, CLOCK_SKEW_MAX, JWT_LEEWAY, REATTESTATION_INTERVAL_MIN};
 use crate::model::{Admission, Attestor, AttestorCommand, Reply};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
@@ -89,7 +89,7 @@ fn set(ctx: &mut ApplyContext<'_>, name: &AttestorName, attestor: &ca::Attestor)
     if !ctx.state.attestor_table().contains(name) {
         checks::capacity("attestors", ctx.state.attestor_table().len(), ATTESTORS_MAX)?;
     }
-    let set = ctx.now;
+    let set = ctx.now.wall;
     let revision = ctx.revision;
     let mut attestor = attestor.clone();
     keep_fetched_keys(&mut attestor, ctx.state.attestor(name));
@@ -162,7 +162,7 @@ fn admit(
         return refuse(Reason::Conflict, "the attestor changed during attestation: try again");
     };
     let principal = Principal::Agent(agent.clone());
-    checks::enrollment_expiry(expires, ctx.now)?;
+    let expires = checks::enrollment_expiry(expires, ctx.now)?;
     checks::spki_available(ctx.state, &spki, &principal)?;
     let is_reserved = ctx.state.bindings_of(&principal).next().is_some()
         || ctx.state.indexes().memberships.contains_key(&Member::Principal(principal.clone()));
@@ -188,7 +188,7 @@ fn admit(
             );
             return refuse(Reason::AlreadyExists, message);
         }
-        Some(old) if old.spki != spki && ctx.now < old.enrolled.after(REATTESTATION_INTERVAL_MIN) => {
+        Some(old) if old.spki != spki && ctx.now.running.since(old.enrolled.running) < REATTESTATION_INTERVAL_MIN => {
             let message = format!("agent `{agent}` recently joined with another key: try again in a minute");
             return refuse(Reason::PreconditionFailed, message);
         }
@@ -213,8 +213,10 @@ fn check_not_replayed(
     issued: Option<Time>,
 ) -> Result<Option<Time>, Refusal> {
     let Some(old) = state.agent(agent) else { return Ok(issued) };
-    let used = old.admission.as_ref().and_then(|admission| admission.issued);
-    let void_until = old.revoked.max(used.filter(|_| old.spki != spki));
+    // A date in the future would block the agent until then, and evidence with that date is rejected anyway.
+    let is_past = |used: &Time| *used <= state.time().after(JWT_LEEWAY).after(CLOCK_SKEW_MAX);
+    let used = old.admission.as_ref().and_then(|admission| admission.issued).filter(is_past);
+    let void_until = old.revoked.map(|at| at.time(state.now())).max(used.filter(|_| old.spki != spki));
     if issued.is_none() || issued > void_until {
         return Ok(issued.max(used));
     }

@@ -106,7 +106,8 @@ fn publish(
 ) -> HandlerResult {
     let trust_domain = ctx.state.require_cluster()?.trust_domain.clone();
     ctx.state.find_node(node)?;
-    let mut authority = Authority::generated(node, certificate.to_vec(), jwt_key.to_vec(), &trust_domain, ctx.now)?;
+    let now = ctx.now.wall;
+    let mut authority = Authority::generated(node, certificate.to_vec(), jwt_key.to_vec(), &trust_domain, now)?;
     if authority.not_after != not_after || generated > not_after {
         return refuse(Reason::InvalidArgument, "the authority's validity period does not match its certificate");
     }
@@ -115,17 +116,13 @@ fn publish(
     if ctx.state.authorities().any(reuses_key) {
         return refuse(Reason::AlreadyExists, format!("authority `{}` was already published", authority.key));
     }
-    // A published authority that is past its signing deadline does not block a new one. The old authority may still be
-    // listed, because none is retired during a pending clock jump.
-    let is_standby = |other: &Authority| {
-        other.node == node && other.state == AuthorityState::Published && ctx.now < other.signing_deadline()
-    };
+    let is_standby = |other: &Authority| other.node == node && other.state_at(now) == AuthorityState::Published;
     if let Some(other) = ctx.state.authorities().find(|other| is_standby(other)) {
         let message = format!("authority `{}` of {node} is already waiting for activation", other.key);
         return refuse(Reason::PreconditionFailed, message);
     }
-    if ctx.now >= authority.signing_deadline() {
-        return refuse(Reason::InvalidArgument, "the authority is too old to sign: generate a new one");
+    if !authority.is_valid(now) {
+        return refuse(Reason::InvalidArgument, "the authority is not valid now: generate a new one");
     }
     ca::authority::check_bundle_capacity(ctx.state.authorities())?;
     authority.advance(Step::Publish, ctx.now, ctx.state.sequence_at(ctx.revision))?;
@@ -139,7 +136,7 @@ fn publish(
 
 /// Removes retired authorities whose certificates have expired.
 fn remove_expired(ctx: &mut ApplyContext<'_>) {
-    let expired = |authority: &&Authority| authority.state == AuthorityState::Retired && ctx.now >= authority.not_after;
+    let expired = |row: &&Authority| row.state == AuthorityState::Retired && row.expiry().has_passed(ctx.now);
     let expired: Vec<SpkiHash> = ctx.state.authorities().filter(expired).map(|authority| authority.key).collect();
     for key in expired {
         ctx.state.remove_authority(&key);
@@ -202,7 +199,7 @@ fn rotate(ctx: &mut ApplyContext<'_>) -> HandlerResult {
     }
     ctx.audit_count("authorities", active.len() as u64);
     for authority in active {
-        ctx.state.put_authority(Authority { rotation_requested: Some(ctx.now), ..authority });
+        ctx.state.put_authority(Authority { rotation_requested: Some(ctx.now.wall), ..authority });
     }
     Ok(Reply::Done)
 }

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use ca::{Parent, RevocationTarget, Selector};
+use imbl::OrdSet;
 use imbl::ordmap::DiffItem;
 use types::{
-    AgentName, Binding, EntryName, GroupName, Member, NamespaceName, PathPrefixes, Principal, Role, Scope, Time,
-    TrustDomain,
+    AgentName, Binding, EntryName, GroupName, Member, Millis, Moment, NamespaceName, PathPrefixes, Principal, Role,
+    Scope, TrustDomain,
 };
 
 use crate::model::{Federation, FindingId, Namespace, Response, SvidRevocation};
@@ -20,7 +21,7 @@ use crate::store::table::{HotTable, Table};
 #[derive(Clone)]
 pub struct DeliverySnapshot {
     agent: AgentName,
-    time: Time,
+    time: Moment,
     scopes: Vec<Scope>,
     groups: BTreeSet<GroupName>,
     /// The entries whose parent is this agent, and those of every agent.
@@ -83,9 +84,10 @@ impl State {
         if is_destroyed(self.namespace(namespace)) {
             return false;
         }
-        let now = self.time();
-        let is_enrolled =
-            |agent: &AgentName| self.agent(agent).is_some_and(|row| row.revoked.is_none() && now < row.expires);
+        let now = self.now();
+        let is_enrolled = |agent: &AgentName| {
+            self.agent(agent).is_some_and(|row| row.revoked.is_none() && !row.expires.has_passed(now))
+        };
         match entry.parent() {
             Parent::Agent(agent) => is_enrolled(agent) && self.may_deliver(agent, namespace),
             Parent::AnyAgent => {
@@ -119,7 +121,7 @@ impl State {
         &self,
         agent: &AgentName,
     ) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
-        let now = self.time();
+        let now = self.now();
         let namespace_filter = self.delivery_scopes(agent).into_iter().map(|scope| scope.namespace().cloned());
         let parents = [Parent::Agent(agent.clone()), Parent::AnyAgent];
         let lookups = namespace_filter
@@ -151,7 +153,7 @@ impl State {
         };
         DeliverySnapshot {
             agent: agent.clone(),
-            time: self.time(),
+            time: self.now(),
             scopes: self.delivery_scopes(agent),
             groups: self.agent_groups(agent),
             entries: [Parent::Agent(agent.clone()), Parent::AnyAgent].map(with_entries),
@@ -167,10 +169,11 @@ impl State {
     /// not on the number of entries or on the changes for other agents.
     #[must_use]
     pub fn delivery_diff<'a>(&'a self, snapshot: &'a DeliverySnapshot) -> DeliveryDiff<'a> {
-        let now = self.time();
+        let now = self.now();
         let selectors = |row: Option<&'a Namespace>| row.map_or(&[][..], |row| &row.settings.selectors);
         let mut namespaces = self.namespace_table().changes_since(&snapshot.namespaces);
-        if now < snapshot.time
+        // When wall time goes back, expired entries can return.
+        if now.wall < snapshot.time.wall
             || self.delivery_scopes(&snapshot.agent) != snapshot.scopes
             || self.agent_groups(&snapshot.agent) != snapshot.groups
             || namespaces
@@ -178,7 +181,7 @@ impl State {
         {
             return DeliveryDiff::Full;
         }
-        let delivers = |namespace: &NamespaceName, entry: &ca::Entry, at: Time| {
+        let delivers = |namespace: &NamespaceName, entry: &ca::Entry, at: Moment| {
             let is_parent =
                 self.is_parent(&snapshot.agent, namespace, entry) && self.may_deliver(&snapshot.agent, namespace);
             is_parent && !entry.has_expired(at) && !is_destroyed(self.namespace(namespace))
@@ -225,27 +228,37 @@ impl State {
             .map(|((_, name), _, new)| (name, new))
     }
 
-    /// Returns the entries that expired after `since`.
+    /// Returns the entries that expired after `since`. One may be listed twice.
     pub(super) fn entries_expired_since(
         &self,
-        since: Time,
+        since: Moment,
     ) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
-        let now = self.time();
-        let after = Time(since.0.saturating_add(1));
-        let lowest = NamespaceName::parse("a").ok().zip(EntryName::parse("a").ok());
-        let first = lowest.map_or(Bound::Unbounded, |(namespace, name)| Bound::Included((after, namespace, name)));
-        let expired =
-            self.indexes().entry_expiries.range((first, Bound::Unbounded)).take_while(move |(at, _, _)| *at <= now);
-        expired.filter_map(|(_, namespace, name)| self.entry(namespace, name).map(|entry| (namespace, name, entry)))
+        let now = self.now();
+        let by_wall = expiring_in(&self.indexes().entry_expiries, since.wall.after(Millis(1)), now.wall);
+        let by_running =
+            expiring_in(&self.indexes().entry_running_expiries, since.running.after(Millis(1)), now.running);
+        by_wall.chain(by_running).filter_map(|(namespace, name)| Some((namespace, name, self.entry(namespace, name)?)))
     }
 
     /// Returns the scopes in which an agent may deliver identities. A cluster-wide grant yields only `Scope::Cluster`.
     pub(crate) fn delivery_scopes(&self, agent: &AgentName) -> Vec<Scope> {
         let principal = Principal::Agent(agent.clone());
-        let bindings = self.active_bindings(&principal, &self.groups_of(&principal, &BTreeSet::new()), self.time());
+        let bindings = self.active_bindings(&principal, &self.groups_of(&principal, &BTreeSet::new()), self.now());
         let scopes: BTreeSet<Scope> = bindings.into_iter().map(|binding| binding.scope.clone()).collect();
         if scopes.contains(&Scope::Cluster) { vec![Scope::Cluster] } else { scopes.into_iter().collect() }
     }
+}
+
+/// Returns the entries of an expiry index from `first` to `last`, inclusive.
+fn expiring_in<T: Ord + Copy>(
+    index: &OrdSet<(T, NamespaceName, EntryName)>,
+    first: T,
+    last: T,
+) -> impl Iterator<Item = (&NamespaceName, &EntryName)> {
+    let lowest = NamespaceName::parse("a").ok().zip(EntryName::parse("a").ok());
+    let start = lowest.map_or(Bound::Unbounded, |(namespace, name)| Bound::Included((first, namespace, name)));
+    let rows = index.range((start, Bound::Unbounded)).take_while(move |(at, _, _)| *at <= last);
+    rows.map(|(_, namespace, name)| (namespace, name))
 }
 
 fn is_destroyed(namespace: Option<&Namespace>) -> bool {

@@ -7,7 +7,8 @@ use audit::Detail;
 use ca::pki::CertificateName;
 use ca::{DnsName, EntrySpec, NamespaceGrant, Parent};
 use types::{
-    Action, EntryName, Millis, NamespaceName, Reason, Refusal, ResourceKind, Revision, SpiffeId, Time, TrustDomain,
+    Action, EntryName, Millis, Moment, NamespaceName, Reason, Refusal, ResourceKind, Revision, SpiffeId, Time,
+    TrustDomain,
 };
 
 use crate::areas::checks;
@@ -120,24 +121,18 @@ impl State {
     /// Records the SVID TTL of a registration entry that is being changed or deleted. SVIDs already issued for it stay
     /// valid, so authority rotation must allow for this TTL until they expire. Only the largest TTL and the latest
     /// expiry are stored, which at worst delays a rotation.
-    pub(crate) fn record_previous_ttl(&mut self, now: Time, ttl: Millis) {
-        let until = now.after(ttl);
-        let previous = self.progress().previous_svid_ttl.filter(|(_, until)| now < *until);
-        let (previous_ttl, previous_until) = previous.unwrap_or((Millis::ZERO, Time::EPOCH));
+    pub(crate) fn record_previous_ttl(&mut self, now: Moment, ttl: Millis) {
+        let until = now.at_least(ttl);
+        let previous = self.progress().previous_svid_ttl.filter(|(_, until)| !until.has_passed(now));
+        let (previous_ttl, previous_until) = previous.unwrap_or((ttl, until));
         self.progress_mut().previous_svid_ttl = Some((previous_ttl.max(ttl), previous_until.max(until)));
     }
 
-    /// Returns the expired entries that are due for removal, oldest first. An unconfirmed clock jump does not count.
-    pub fn entries_due(&self, now: Time) -> impl Iterator<Item = (&NamespaceName, &EntryName)> {
-        let expiries = self.indexes().entry_expiries.iter();
-        let expired = expiries.take_while(move |(expires, _, _)| expires.after(EXPIRED_ENTRY_RETENTION) <= now);
-        expired.map(|(_, namespace, name)| (namespace, name)).filter(move |(ns, name)| self.is_entry_due(ns, name, now))
-    }
-
-    fn is_entry_due(&self, namespace: &NamespaceName, name: &EntryName, now: Time) -> bool {
-        let Some(entry) = self.entry(namespace, name) else { return false };
-        let now = now.before(self.time().since(self.earliest_time_for(entry.created())));
-        entry.spec().expires.is_some_and(|expires| expires.after(EXPIRED_ENTRY_RETENTION) <= now)
+    /// Returns the expired entries that are due for removal, oldest first.
+    pub fn entries_due(&self, now: Moment) -> impl Iterator<Item = (&NamespaceName, &EntryName)> {
+        let expiries = self.indexes().entry_running_expiries.iter();
+        let due = expiries.take_while(move |(expires, _, _)| expires.after(EXPIRED_ENTRY_RETENTION) <= now.running);
+        due.map(|(_, namespace, name)| (namespace, name))
     }
 
     /// Returns a registration entry by name.
@@ -184,11 +179,10 @@ pub(crate) fn write_batch(ctx: &mut ApplyContext<'_>, batch: &EntryBatch) -> Han
         return refuse(Reason::LimitExceeded, message);
     }
     let mut copy = ctx.state.clone();
-    let ApplyContext { actor, requester, now, leader_time, revision, .. } = *ctx;
+    let ApplyContext { actor, requester, now, revision, .. } = *ctx;
     let effects = Vec::new();
     let detail = Detail::new();
-    let mut trial_ctx =
-        ApplyContext { state: &mut copy, actor, requester, now, leader_time, revision, effects, detail };
+    let mut trial_ctx = ApplyContext { state: &mut copy, actor, requester, now, revision, effects, detail };
     if let Err((name, refusal)) = write_each(&mut trial_ctx, batch) {
         ctx.audit_text("refused", name.as_str());
         return Err(refusal.with_prefix(name));
@@ -245,10 +239,8 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
     check_parent(ctx, namespace, &body.parent)?;
     ctx.state.check_not_reserved(&body.dns_names)?;
     check_federation(ctx.state, body, None)?;
-    check_expiry(ctx.now, body.expires)?;
-    // Use the leader's clock as the creation time. Agents order a workload's identities by creation time, and
-    // cluster time advances in steps that are too coarse for that.
-    let entry = ca::Entry::new(parse(&scope, body)?, scope.grant(namespace), ctx.leader_time, ctx.revision)?;
+    check_expiry(ctx.now.wall, body.expires)?;
+    let entry = ca::Entry::new(parse(&scope, body)?, scope.grant(namespace), ctx.now, ctx.revision)?;
     check_names_owned(ctx.state, namespace, entry.spec())?;
     check_template_count(ctx.state, namespace, entry.spec())?;
     write(ctx, namespace, name, entry);
@@ -265,9 +257,9 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         ctx.state.check_not_reserved(&body.dns_names)?;
         check_federation(ctx.state, body, Some(old.spec()))?;
         if body.expires != old.spec().expires {
-            check_expiry(ctx.now, body.expires)?;
+            check_expiry(ctx.now.wall, body.expires)?;
         }
-        (old.clone(), old.update(parse(&scope, body)?, scope.grant(namespace), ctx.leader_time, ctx.revision)?)
+        (old.clone(), old.update(parse(&scope, body)?, scope.grant(namespace), ctx.now, ctx.revision)?)
     };
     if entry_bytes(&entry) > entry_bytes(&old) {
         ctx.state.check_memory(namespace)?;
@@ -292,7 +284,8 @@ fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
 
 /// Removes an expired entry. Expired entries are kept for a while so that they can be inspected and extended.
 fn prune(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName) -> HandlerResult {
-    if ctx.state.is_entry_due(namespace, name, ctx.now) {
+    let deadline = ctx.state.entry(namespace, name).and_then(ca::Entry::deadline);
+    if deadline.is_some_and(|deadline| deadline.then_at_least(EXPIRED_ENTRY_RETENTION).has_passed(ctx.now)) {
         delete(ctx, namespace, name)
     } else {
         refuse(Reason::NotDue, "the entry is not yet due for removal")

@@ -1,7 +1,7 @@
 //! Handles the external authorities (`docs/spec/identities.md` §15).
 
 use ca::{Bundle, JwtKey};
-use types::{Action, Principal, Reason, Refusal, Time};
+use types::{Action, Moment, Principal, Reason, Refusal};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
@@ -63,12 +63,13 @@ impl State {
 
     /// Returns a warning for the cluster's status if the sync has stopped.
     #[must_use]
-    pub fn external_sync_warning(&self, now: Time) -> Option<String> {
+    pub fn external_sync_warning(&self, now: Moment) -> Option<String> {
         let sync = self.external_authorities()?.sync.as_ref().filter(|sync| sync.is_stopped(now))?;
         Some(format!(
             "the sync of the external authorities has not reported since {}, so no new CA of this cluster can sign, \
              and the other issuer's next CA is not trusted: run `chancery migrate spire apply --watch` as `{}`",
-            sync.reported, sync.principal
+            sync.reported.time(now),
+            sync.principal
         ))
     }
 }
@@ -79,7 +80,7 @@ fn set(
     source: Option<&ExternalSource>,
     allows_api: Option<bool>,
 ) -> Result<ExternalAuthorities, Refusal> {
-    let changed = ctx.now;
+    let changed = ctx.now.wall;
     let revision = ctx.revision;
     let first = ExternalAuthorities { document: String::new(), allows_api: false, sync: None, changed, revision };
     let mut row = old.or(source.map(|_| first)).ok_or_else(not_set)?;
@@ -90,7 +91,7 @@ fn set(
         }
         Some(ExternalSource::Sync) => {
             let (acknowledged_sequence, reported) =
-                row.sync.map_or((0, ctx.leader_time), |sync| (sync.acknowledged_sequence, sync.reported));
+                row.sync.map_or((0, ctx.now), |sync| (sync.acknowledged_sequence, sync.reported));
             row.sync = Some(ExternalSync { principal: ctx.actor.clone(), acknowledged_sequence, reported });
         }
         None => {}
@@ -114,7 +115,7 @@ fn sync(
     let document = normalize(ctx.state, document)?;
     let acknowledged_sequence = acknowledged_sequence.max(sync.acknowledged_sequence);
     ctx.audit_count("sequence", acknowledged_sequence);
-    let sync = Some(ExternalSync { acknowledged_sequence, reported: ctx.leader_time, ..sync });
+    let sync = Some(ExternalSync { acknowledged_sequence, reported: ctx.now, ..sync });
     Ok(ExternalAuthorities { document, sync, ..row })
 }
 
@@ -129,7 +130,9 @@ fn write(ctx: &mut ApplyContext<'_>, new: Option<ExternalAuthorities>) {
     let is_allowed = allows_api(&new);
     let is_changed = old.as_ref().map(|row| &row.document) != new.as_ref().map(|row| &row.document);
     match new {
-        Some(row) if is_changed => ctx.state.put_external_authorities(ExternalAuthorities { changed: ctx.now, ..row }),
+        Some(row) if is_changed => {
+            ctx.state.put_external_authorities(ExternalAuthorities { changed: ctx.now.wall, ..row })
+        }
         Some(row) => ctx.state.put_external_authorities(row),
         None => ctx.state.remove_external_authorities(),
     }

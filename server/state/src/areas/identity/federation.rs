@@ -110,7 +110,7 @@ fn set(
         );
         return refuse(Reason::InvalidArgument, message);
     }
-    let changed = existing.filter(|row| row.document == bundle).map_or(ctx.now, |row| row.changed);
+    let changed = existing.filter(|row| row.document == bundle).map_or(ctx.now.wall, |row| row.changed);
     let row = Federation {
         endpoint: endpoint.cloned(),
         document: bundle,
@@ -153,7 +153,7 @@ fn update_bundle(
     }
     ctx.audit_count("sequence", fetched.sequence);
     ctx.audit_count("roots", fetched.roots.len() as u64);
-    let row = Federation { document: document.to_owned(), changed: ctx.now, ..existing };
+    let row = Federation { document: document.to_owned(), changed: ctx.now.wall, ..existing };
     write(ctx, trust_domain, row);
     Ok(Reply::Done)
 }

@@ -67,11 +67,11 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> 
     let (max_sequence, expires) = match action {
         RevocationAction::Quarantine => (None, None),
         RevocationAction::ReleaseQuarantine | RevocationAction::Revoke => {
-            (Some(last_sequence), Some(ctx.now.after(SVID_TTL_MAX)))
+            (Some(last_sequence), Some(ctx.now.at_least(SVID_TTL_MAX)))
         }
     };
     remove_expired(ctx, namespace);
-    let since = ctx.now;
+    let since = ctx.now.wall;
     let revision = ctx.revision;
     let existing = ctx.state.revocations(namespace).find(|(existing, _)| *existing == target);
     let (actor, by_admin) = match (action, existing) {
@@ -87,12 +87,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> 
 impl State {
     /// Returns the active quarantines and revocations of a namespace.
     pub fn revocations(&self, namespace: &NamespaceName) -> impl Iterator<Item = (&RevocationTarget, &SvidRevocation)> {
-        self.all_revocations(namespace).filter(move |(_, row)| self.is_in_force(row))
-    }
-
-    /// Whether SVIDs that a row covers may be unexpired. Agents judge that by their own clocks.
-    fn is_in_force(&self, row: &SvidRevocation) -> bool {
-        !row.is_expired(self.earliest_time_for(row.since))
+        self.all_revocations(namespace).filter(move |(_, row)| !row.is_expired(self.now()))
     }
 
     /// Returns a page of the active quarantines and revocations after `after`.
@@ -132,7 +127,7 @@ impl State {
         let rows = self
             .revocation_table()
             .iter()
-            .filter(move |((namespace, _), row)| is_in_scope(namespace) && self.is_in_force(row));
+            .filter(move |((namespace, _), row)| is_in_scope(namespace) && !row.is_expired(self.now()));
         rows.map(|((namespace, target), row)| (namespace, target, row))
     }
 
@@ -264,7 +259,7 @@ fn remove_expired(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName) {
     let expired: Vec<RevocationTarget> = ctx
         .state
         .all_revocations(namespace)
-        .filter(|(_, row)| !ctx.state.is_in_force(row))
+        .filter(|(_, row)| row.is_expired(ctx.now))
         .map(|(target, _)| target.clone())
         .collect();
     for target in expired {

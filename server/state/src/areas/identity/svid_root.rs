@@ -3,7 +3,7 @@
 
 use ca::pki::{Chain, RevocationReason, RevokedCertificate};
 use ca::{Authority, AuthorityState, Serial};
-use types::{CertificateIssuerName, NodeId, Reason, Refusal, ResourceKind, SpkiHash, Time};
+use types::{CertificateIssuerName, LaterDeadline, NodeId, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
@@ -49,8 +49,7 @@ impl State {
     pub fn uncertified_authorities(&self) -> impl Iterator<Item = &Authority> {
         let issuer_key = self.svid_issuer_version().map(|version| version.key.id);
         self.authorities().filter(move |authority| {
-            matches!(authority.state, AuthorityState::Published | AuthorityState::Active)
-                && self.time() < authority.signing_deadline()
+            matches!(authority.state_at(self.time()), AuthorityState::Published | AuthorityState::Active)
                 && issuer_key.is_some_and(|key| self.certificates_by(key).all(|row| row.authority != authority.key))
         })
     }
@@ -58,7 +57,7 @@ impl State {
     /// Returns the time after which new SVIDs no longer chain to the lasting root, if its issuer never signs again.
     #[must_use]
     pub fn svid_chain_end(&self) -> Option<Time> {
-        ca::rotation::chain_end(self.authorities(), &self.certified_authorities()?)
+        ca::rotation::chain_end(self.time(), self.authorities(), &self.certified_authorities()?)
     }
 
     /// Returns the entries for an issuer key's CRL: the authorities that it certified and that were revoked.
@@ -120,7 +119,7 @@ impl State {
                  confirm this one with `chancery ca bundle root set {name}`"
             )
         });
-        let withheld = row.withheld_until.map(|until| {
+        let withheld = row.withheld_until.map(|until| until.time(self.now())).map(|until| {
             format!(
                 "the bundle omits the lasting root, because a tainted authority is valid under it until {until}: give \
                  the CRL of issuer `{name}` to the peers that trust only that root"
@@ -146,8 +145,10 @@ impl State {
 
     /// Returns true if an issuer has certified the authority, and the root is not withheld until that expires.
     pub(super) fn is_valid_under_lasting_root(&self, authority: &SpkiHash) -> bool {
-        let from = self.svid_root().and_then(|row| row.withheld_until).unwrap_or_default().max(self.earliest_time());
-        self.authority_certificates().iter().any(|row| row.authority == *authority && from < row.not_after)
+        let withheld = self.svid_root().and_then(|row| row.withheld_until);
+        let expiry = self.authority(authority).map(Authority::expiry).filter(|expiry| !expiry.has_passed(self.now()));
+        expiry.is_some_and(|expiry| withheld.is_none_or(|until| until.max(expiry) != until))
+            && self.authority_certificates().iter().any(|row| row.authority == *authority)
     }
 
     fn svid_root(&self) -> Option<&SvidRoot> {
@@ -155,7 +156,7 @@ impl State {
     }
 
     fn svid_issuer_version(&self) -> Option<&CertificateIssuerVersion> {
-        self.certificate_issuer(self.svid_issuer()?)?.active().map(|(_, version)| version)
+        self.signing_version(self.svid_issuer()?).map(|(_, version)| version)
     }
 
     fn authority_certificates(&self) -> &[AuthorityCertificate] {
@@ -233,24 +234,31 @@ pub(super) fn certify(ctx: &mut ApplyContext<'_>, node: NodeId, new: &AuthorityC
 /// lasting root until those of the compromised ones have expired, because few TLS libraries check CRLs.
 pub(crate) fn follow_authorities(ctx: &mut ApplyContext<'_>, compromised: &[SpkiHash]) {
     let Some(mut row) = ctx.state.svid_root().cloned() else { return };
-    // A clock jump that may still be undone must not end a revocation.
-    let earliest = ctx.state.earliest_time();
+    let now = ctx.now;
+    let expiry = |state: &State, key: &SpkiHash| state.authority(key).map(Authority::expiry);
     let was_withheld = row.withheld_until.is_some();
-    row.certificates.retain(|certificate| earliest < certificate.not_after.after(CRL_EXPIRED_RETENTION));
+    // A full list is shortened by wall time alone, or a cluster that rarely runs would get no more certificates.
+    let is_full = row.certificates.len() >= AUTHORITY_CERTIFICATES_MAX;
+    row.certificates.retain(|certificate| {
+        let may_be_valid = expiry(ctx.state, &certificate.authority).is_some_and(|expiry| !expiry.has_passed(now));
+        now.wall < certificate.not_after.after(CRL_EXPIRED_RETENTION)
+            || (may_be_valid && (!is_full || certificate.revoked.is_none()))
+    });
     for certificate in &mut row.certificates {
         if compromised.contains(&certificate.authority) {
             certificate.is_compromised |= certificate.revoked.is_none();
-            row.withheld_until = row.withheld_until.max(Some(certificate.not_after));
+            let ends = row.withheld_until.into_iter().chain(expiry(ctx.state, &certificate.authority));
+            row.withheld_until = ends.reduce(LaterDeadline::max);
         }
         let is_in_bundle = ctx.state.authority(&certificate.authority).is_some_and(Authority::is_in_bundle);
         if certificate.revoked.is_none() && (certificate.is_compromised || !is_in_bundle) {
-            certificate.revoked = Some(ctx.now);
+            certificate.revoked = Some(now.wall);
             certificate.der = Vec::new();
             certificate.crl = Vec::new();
-            ctx.state.count_revocations(&certificate.issuer_key, 1, ctx.now);
+            ctx.state.count_revocations(&certificate.issuer_key, 1, now.wall);
         }
     }
-    row.withheld_until = row.withheld_until.filter(|until| earliest < *until);
+    row.withheld_until = row.withheld_until.filter(|until| !until.has_passed(now));
     if row.withheld_until.is_some() != was_withheld {
         ctx.bump_bundle_revision();
     }

@@ -4,14 +4,14 @@
 use std::ops::RangeInclusive;
 
 use kms::{Key, KeyVersion, Purpose, VersionActivity, VersionState};
-use types::{KeyId, KeyName, NodeId, Reason, Refusal, Time};
+use types::{KeyId, KeyName, Moment, NodeId, Reason, Refusal, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX, USAGE_REPORT_VERSIONS_MAX, VERSIONS_DESTROYED_MAX};
 use crate::model::{ActivityCoverage, ActivityCursor, LastUse, Node, Reply};
 use crate::store::State;
 
-/// A period in which no node used a key version.
+/// A period in which no node used a key version. Its length is in running time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdlePeriod {
     /// The last time the version was, or may have been, used.
@@ -23,7 +23,7 @@ pub struct IdlePeriod {
 impl State {
     /// Returns a version's activity counters, or `None` if it was never used.
     #[must_use]
-    pub fn activity(&self, key: &KeyId, version: u32) -> Option<&VersionActivity> {
+    pub fn activity(&self, key: &KeyId, version: u32) -> Option<&VersionActivity<Moment>> {
         self.activity_table().get(&(*key, version))
     }
 
@@ -35,39 +35,42 @@ impl State {
 
     /// Returns the time since which usage data is complete.
     #[must_use]
-    pub fn uses_complete_since(&self) -> Time {
+    pub fn uses_complete_since(&self) -> Moment {
         let created = self.cluster().map_or(Time::EPOCH, |cluster| cluster.created);
-        self.activity_coverage_row().get(&()).map_or(created, |coverage| coverage.since)
+        self.activity_coverage_row().get(&()).map_or(Moment::start(created), |coverage| coverage.since)
     }
 
     /// Returns the time up to which all nodes' uses are counted, and the node that is furthest behind.
     #[must_use]
-    pub fn uses_counted_through(&self) -> Option<(Time, NodeId)> {
-        self.nodes().map(|(node, row)| (self.counted_through(node, row), node)).min()
+    pub fn uses_counted_through(&self) -> Option<(Moment, NodeId)> {
+        self.nodes().map(|(node, row)| (self.counted_through(node, row), node)).min_by_key(|(at, _)| at.running)
     }
 
-    fn counted_through(&self, node: NodeId, row: &Node) -> Time {
+    fn counted_through(&self, node: NodeId, row: &Node) -> Moment {
         let next_record = self.next_uncounted_record(node);
         let counted = self.activity_cursor_table().get(&node).map(|counted| counted.through);
         // If key uses are counted up to the audit log size in the node's latest report, then every request that the
         // node served before that report is counted.
         let counted_report = self.report(node).filter(|report| report.audit_size <= next_record);
-        counted_report.map(|report| report.time().min(report.at)).max(counted).unwrap_or(row.admitted)
+        counted_report.map(|report| report.at).into_iter().chain(counted).fold(row.admitted, later)
     }
 
     /// Returns the period in which a version is known to have been unused.
     #[must_use]
     pub fn idle_period(&self, key: &KeyId, number: u32, version: &KeyVersion) -> IdlePeriod {
         let last_used = self.activity(key, number).and_then(VersionActivity::last_use_time);
-        let since = version.created.max(self.uses_complete_since()).max(last_used.unwrap_or(Time::EPOCH));
-        IdlePeriod { since, through: self.uses_counted_through().map_or(since, |(through, _)| through) }
+        let since = last_used.into_iter().fold(later(version.created, self.uses_complete_since()), later);
+        let through = self.uses_counted_through().map_or(since, |(through, _)| through);
+        let date = |at: Moment| self.time().before(self.now().running.since(at.running));
+        IdlePeriod { since: date(since), through: date(through) }
     }
 
     /// Describes which of the given versions is, or may be, still in use. Returns `None` if all of them are idle.
     pub(crate) fn in_use_reason(&self, name: &KeyName, key: &Key, numbers: RangeInclusive<u32>) -> Option<String> {
         let (through, lagging_node) = self.uses_counted_through()?;
         let complete_since = self.uses_complete_since();
-        let is_idle = |since: Time| through.since(since.max(complete_since)) >= IDLE_PERIOD;
+        let now = self.now();
+        let is_idle = |since: Moment| through.running.since(later(since, complete_since).running) >= IDLE_PERIOD;
         let is_undestroyed = |number: &u32| {
             self.key_version(&key.id, *number).is_some_and(|version| version.state != VersionState::Destroyed)
         };
@@ -81,34 +84,35 @@ impl State {
             }
             if let Some(at) = activity.last_use_time().filter(|at| !is_idle(*at) && is_undestroyed(number)) {
                 return Some(
-                    in_use_message(name, key.algorithm.purpose(), *number, activity, at)
+                    in_use_message(name, key.algorithm.purpose(), *number, activity, at.time(now))
                         + &self.lagging_node_suffix(through, lagging_node),
                 );
             }
         }
         // A version without activity is only known to be unused if usage data covers its whole lifetime. Versions are
         // created in order, so it is enough to check the oldest and the newest.
-        let is_lagging = self.time().since(through) > USAGE_REPORT_LAG_MAX;
-        let is_unknown =
-            |version: &KeyVersion| (is_lagging || version.created < complete_since) && !is_idle(version.created);
+        let is_lagging = now.running.since(through.running) > USAGE_REPORT_LAG_MAX;
+        let is_unknown = |version: &KeyVersion| {
+            (is_lagging || version.created.running < complete_since.running) && !is_idle(version.created)
+        };
         let mut remaining = self.undestroyed_versions(&key.id, numbers);
         let oldest_and_newest = [remaining.next(), remaining.next_back()];
         let (number, _) = oldest_and_newest.into_iter().flatten().find(|(_, version)| is_unknown(version))?;
         let reason = if is_lagging {
-            format!("{lagging_node} was last seen at {}", through.to_rfc3339())
+            format!("{lagging_node} was last seen at {}", through.time(now).to_rfc3339())
         } else {
-            format!("usage data before {} is incomplete", complete_since.to_rfc3339())
+            format!("usage data before {} is incomplete", complete_since.time(now).to_rfc3339())
         };
         Some(format!("cannot determine whether version {number} of `{name}` is still in use: {reason}"))
     }
 
     /// Returns a message suffix that names a node whose missing reports keep versions from becoming idle, or an empty
     /// string.
-    fn lagging_node_suffix(&self, through: Time, node: NodeId) -> String {
-        if self.time().since(through) < IDLE_PERIOD {
+    fn lagging_node_suffix(&self, through: Moment, node: NodeId) -> String {
+        if self.now().running.since(through.running) < IDLE_PERIOD {
             return String::new();
         }
-        format!(", and {node} was last seen at {}: start or remove it", through.to_rfc3339())
+        format!(", and {node} was last seen at {}: start or remove it", through.time(self.now()).to_rfc3339())
     }
 }
 
@@ -122,7 +126,7 @@ pub(crate) fn count_uses(
     through: Time,
     uses: &[(KeyId, u32, kms::VersionActivity)],
 ) -> HandlerResult {
-    let admitted = ctx.state.find_node(node)?.admitted;
+    ctx.state.find_node(node)?;
     let counted = ctx.state.next_uncounted_record(node);
     if start != counted || end <= start {
         return refuse(Reason::NotDue, format!("key uses of {node} are already counted up to record {counted}"));
@@ -136,7 +140,6 @@ pub(crate) fn count_uses(
             format!("one entry can count uses of at most {USAGE_REPORT_VERSIONS_MAX} versions"),
         );
     }
-    let earliest = ctx.state.activity_cursor_table().get(&node).map_or(admitted, |counted| counted.through);
     for (key, version, activity) in uses {
         // Skip versions that no longer exist because their tombstones were removed.
         let key_namespace = ctx.state.key_by_id(key).map(|(namespace, ..)| namespace.clone());
@@ -144,15 +147,16 @@ pub(crate) fn count_uses(
             continue;
         };
         let before = ctx.state.activity(key, *version).copied().unwrap_or_default();
-        let sum = before.merge(activity.clamp_times(earliest, ctx.now));
+        let sum = before.record(*activity, ctx.now);
         ctx.state.put_activity((*key, *version), sum);
-        if let Some(last) = sum.last_use_time().map(|at| LastUse { at, key: *key, version: *version })
-            && ctx.state.last_use_table().get(&namespace).is_none_or(|stored| *stored < last)
+        if let Some(at) = sum.last_use_time()
+            && ctx.state.last_use_table().get(&namespace).is_none_or(|stored| later(stored.at, at) == at)
         {
-            ctx.state.put_last_use(namespace, last);
+            ctx.state.put_last_use(namespace, LastUse { at, key: *key, version: *version });
         }
     }
-    let through = through.min(ctx.now).max(earliest);
+    let previous = ctx.state.activity_cursor_table().get(&node).map(|counted| counted.through);
+    let through = previous.into_iter().fold(ctx.now.back_to(through), later);
     ctx.state.put_activity_cursor(node, ActivityCursor { next_record: end, through });
     Ok(Reply::Done)
 }
@@ -160,7 +164,7 @@ pub(crate) fn count_uses(
 /// Records that some of a node's key uses will never be counted. The node can have served requests until its lease
 /// expires, so usage data is complete only from then on.
 pub(crate) fn mark_incomplete(ctx: &mut ApplyContext<'_>) {
-    let since = ctx.now.after(ctx.state.longest_lease()).max(ctx.state.uses_complete_since());
+    let since = later(ctx.now.after(ctx.state.longest_lease()), ctx.state.uses_complete_since());
     ctx.state.put_activity_coverage(ActivityCoverage { since });
 }
 
@@ -185,8 +189,18 @@ pub(crate) fn check_not_in_use(
     }
 }
 
+fn later(one: Moment, other: Moment) -> Moment {
+    std::cmp::max_by_key(one, other, |at| (at.running, at.wall))
+}
+
 /// Describes a version's recent use, and what would break without it.
-fn in_use_message(name: &KeyName, purpose: Purpose, number: u32, activity: &VersionActivity, at: Time) -> String {
+fn in_use_message(
+    name: &KeyName,
+    purpose: Purpose,
+    number: u32,
+    activity: &VersionActivity<Moment>,
+    at: Time,
+) -> String {
     let VersionActivity { protect_count, process_count, rewrap_count: rewrapped, refusal_count: refused, .. } =
         activity;
     let impact = match purpose {

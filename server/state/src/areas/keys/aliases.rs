@@ -77,7 +77,7 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &AliasNam
         return refuse(Reason::LimitExceeded, message);
     }
     check_target(ctx, namespace, key)?;
-    let row = Alias { key: key.clone(), created: ctx.now, revision: ctx.revision, updated: None };
+    let row = Alias { key: key.clone(), created: ctx.now.wall, revision: ctx.revision, updated: None };
     ctx.state.put_alias(namespace.clone(), name.clone(), row);
     ctx.audit_text_change("key", "", key.as_str());
     Ok(Reply::Done)
@@ -87,7 +87,7 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &AliasNam
 fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &AliasName, key: &KeyName) -> HandlerResult {
     let old = find_alias(ctx, namespace, name)?;
     check_target(ctx, namespace, key)?;
-    let row = Alias { key: key.clone(), created: old.created, revision: ctx.revision, updated: Some(ctx.now) };
+    let row = Alias { key: key.clone(), created: old.created, revision: ctx.revision, updated: Some(ctx.now.wall) };
     ctx.state.put_alias(namespace.clone(), name.clone(), row);
     ctx.audit_text_change("key", old.key.as_str(), key.as_str());
     Ok(Reply::Done)

@@ -5,13 +5,12 @@
 use std::collections::BTreeSet;
 
 use kms::{Key, KeyVersion, ScheduledDestruction, VersionState};
-use types::{AliasName, KeyId, KeyName, Millis, NamespaceName, NodeId, Reason, Refusal, Revision, Time};
+use types::{AliasName, KeyId, KeyName, Millis, Moment, NamespaceName, NodeId, Reason, Refusal, Revision};
 
 use super::activity::check_not_in_use;
 use super::erasure::{ErasureStatus, begin_receipt};
 use super::lifecycle::{at, find_key, find_version, min_periods, set_enabled};
 use crate::areas::access::roles;
-use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::limits::{VERSIONS_DESTROYED_MAX, WAITING_PERIOD_DEFAULT};
 use crate::model::{Effect, NamespaceLifecycle, Reply};
@@ -62,7 +61,7 @@ impl<'a> DestructionTarget<'a> {
             self.key.schedule_destruction(scheduled, at);
         }
         put(ctx, self.namespace, self.name, self.key);
-        ctx.audit_text("destroy_due", &scheduled.due.to_rfc3339());
+        ctx.audit_text("destroy_due", &scheduled.due.time(ctx.now).to_rfc3339());
     }
 
     /// Removes the material from the state and starts an erasure receipt.
@@ -112,17 +111,13 @@ pub enum DestructionDue<'a> {
 
 impl State {
     /// Returns the destructions whose waiting period has elapsed: keys, then versions, then namespaces, each most
-    /// overdue first. Returns nothing while a clock jump is pending or unconfirmed.
-    pub fn destructions_due(&self, now: Time) -> impl Iterator<Item = DestructionDue<'_>> {
-        let time_is_reliable = self.pending_clock_jump().is_none() && self.unconfirmed_clock_jump().is_none();
+    /// overdue first.
+    pub fn destructions_due(&self, now: Moment) -> impl Iterator<Item = DestructionDue<'_>> {
+        let is_due = move |scheduled: Option<ScheduledDestruction>| scheduled.is_some_and(|it| it.is_due(now));
         let indexes = self.indexes();
-        let keys = indexes
-            .key_destructions
-            .iter()
-            .take_while(move |(due, _)| time_is_reliable && *due <= now)
-            .map(|(_, id)| (id, None));
-        let versions =
-            indexes.version_destructions.iter().take_while(move |(due, _, _)| time_is_reliable && *due <= now);
+        let keys = indexes.key_destructions.iter().take_while(move |(due, _)| *due <= now.running);
+        let keys = keys.map(|(_, id)| (id, None));
+        let versions = indexes.version_destructions.iter().take_while(move |(due, _, _)| *due <= now.running);
         let versions = versions.map(|(_, id, number)| (id, Some(*number)));
         let keys = keys.chain(versions).filter_map(move |(id, version)| {
             let (namespace, name, key) = self.key_by_id(id)?;
@@ -130,24 +125,30 @@ impl State {
             // scheduling.
             let is_blocked = key.deletion_protection || self.quarantine(namespace).is_some();
             // Skip a version if the whole key is due too, because destroying the key also destroys its versions.
-            let with_key =
-                version.is_some() && key.scheduled_destruction.is_some_and(|scheduled| scheduled.is_due(now));
-            (!is_blocked && !with_key).then_some(DestructionDue::Key { namespace, name, version })
+            let is_key_due = is_due(key.scheduled_destruction);
+            let is_target_due = match version {
+                Some(number) => !is_key_due && is_due(self.key_version(id, number)?.scheduled_destruction()),
+                None => is_key_due,
+            };
+            (is_target_due && !is_blocked).then_some(DestructionDue::Key { namespace, name, version })
         });
-        let namespaces =
-            indexes.namespace_destructions.iter().take_while(move |(due, _)| time_is_reliable && *due <= now);
-        let namespaces = namespaces.map(|(_, name)| name).filter(|name| {
+        let namespaces = indexes.namespace_destructions.iter().take_while(move |(due, _)| *due <= now.running);
+        let namespaces = namespaces.map(|(_, name)| name).filter(move |name| {
+            let lifecycle = self.namespace(name).map(|row| row.lifecycle);
             // A restore quarantine, a legal hold, or deletion protection on any one key blocks the destruction of the
             // whole namespace.
-            indexes.key_count(name).protected == 0 && self.quarantine(name).is_none() && !self.has_holds(name)
+            matches!(lifecycle, Some(NamespaceLifecycle::DestroyScheduled(scheduled)) if scheduled.is_due(now))
+                && indexes.key_count(name).protected == 0
+                && self.quarantine(name).is_none()
+                && !self.has_holds(name)
         });
         keys.chain(namespaces.map(DestructionDue::Namespace))
     }
 
     /// Returns the keys whose tombstones are due for removal: individually destroyed keys, oldest first, then the keys
     /// of destroyed namespaces.
-    pub fn tombstones_due(&self, now: Time) -> impl Iterator<Item = (&NamespaceName, &KeyName)> {
-        let is_removable = move |destroyed: Option<(Time, Revision)>| {
+    pub fn tombstones_due(&self, now: Moment) -> impl Iterator<Item = (&NamespaceName, &KeyName)> {
+        let is_removable = move |destroyed: Option<(Moment, Revision)>| {
             destroyed.is_some_and(|destroyed| self.is_tombstone_removable(destroyed, now))
         };
         // Stop at the first tombstone that is not removable. Keys are ordered by destruction time and nodes erase them
@@ -211,15 +212,13 @@ pub(crate) fn destroy(
         if urgent && !scheduled.urgent {
             target.schedule(ctx, ScheduledDestruction { urgent, ..scheduled });
         } else {
-            ctx.audit_text("destroy_due", &scheduled.due.to_rfc3339());
+            ctx.audit_text("destroy_due", &scheduled.due.time(ctx.now).to_rfc3339());
         }
         return Ok(Reply::Done);
     }
     check_not_in_use(ctx, name, &target.key, versions, force)?;
-    // Cluster time may lag, so the waiting period starts from the leader's clock.
-    let scheduled =
-        target.key.destruction_schedule(min_periods(ctx, namespace)?.waiting_period, urgent, ctx.leader_time);
-    if scheduled.is_due(ctx.leader_time) {
+    let scheduled = target.key.destruction_schedule(min_periods(ctx, namespace)?.waiting_period, urgent, ctx.now);
+    if scheduled.is_due(ctx.now) {
         target.execute(ctx, urgent)
     } else {
         target.schedule(ctx, scheduled)
@@ -244,8 +243,8 @@ pub(crate) fn disable_and_destroy(
     destroy(ctx, namespace, name, None, false, true)
 }
 
-/// Executes a scheduled destruction that the leader found due, or removes an old tombstone. A clock jump, deletion
-/// protection or a restore quarantine blocks the destruction.
+/// Executes a scheduled destruction that the leader found due, or removes an old tombstone. Deletion protection or a
+/// restore quarantine blocks the destruction.
 pub(crate) fn execute_due(
     ctx: &mut ApplyContext<'_>,
     namespace: &NamespaceName,
@@ -259,7 +258,6 @@ pub(crate) fn execute_due(
         }
         return remove_tombstone(ctx, namespace, name, id);
     }
-    checks::no_clock_jump(ctx.state)?;
     ctx.state.check_not_quarantined(namespace)?;
     let target = DestructionTarget::find(ctx, namespace, name, version)?;
     match target.scheduled().filter(|scheduled| scheduled.is_due(ctx.now)) {
@@ -339,9 +337,9 @@ pub(crate) fn restore(
     Ok(Reply::Done)
 }
 
-/// Calls `update` with the schedule of every key, version and namespace that is waiting for destruction, and with the
-/// waiting period that it would get today. Returns their number.
-pub(crate) fn reschedule_all(state: &mut State, update: impl Fn(&mut ScheduledDestruction, Millis)) -> u64 {
+/// Restarts the waiting period of every key, version and namespace that is waiting for destruction, with the length that
+/// it would get today. Returns their number.
+pub(crate) fn restart_waiting_periods(state: &mut State, now: Moment) -> u64 {
     let indexes = state.indexes();
     let keys = indexes.key_destructions.clone();
     let versions = indexes.version_destructions.clone();
@@ -354,7 +352,7 @@ pub(crate) fn reschedule_all(state: &mut State, update: impl Fn(&mut ScheduledDe
         let period = waiting_period(state, namespace, key);
         let mut key = key.clone();
         if let Some(scheduled) = &mut key.scheduled_destruction {
-            update(scheduled, period);
+            scheduled.restart(period, now);
         }
         state.put_key(namespace.clone(), name.clone(), key);
     }
@@ -364,14 +362,14 @@ pub(crate) fn reschedule_all(state: &mut State, update: impl Fn(&mut ScheduledDe
         };
         let mut row = row.clone();
         if let VersionState::DestroyScheduled(scheduled) = &mut row.state {
-            update(scheduled, waiting_period(state, namespace, key));
+            scheduled.restart(waiting_period(state, namespace, key), now);
         }
         state.put_version((*id, *number), row);
     }
     for (_, name) in &namespaces {
         let Some(mut row) = state.namespace(name).cloned() else { continue };
         if let NamespaceLifecycle::DestroyScheduled(scheduled) = &mut row.lifecycle {
-            update(scheduled, WAITING_PERIOD_DEFAULT.max(row.settings.min_waiting_period));
+            scheduled.restart(WAITING_PERIOD_DEFAULT.max(row.settings.min_waiting_period), now);
         }
         state.put_namespace(name.clone(), row);
     }

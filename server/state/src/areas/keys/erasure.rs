@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use types::{KeyId, NamespaceName, NodeId, Reason, Revision, Time};
+use types::{KeyId, Moment, NamespaceName, NodeId, Reason, Revision, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::limits::{
@@ -18,7 +18,7 @@ pub struct ErasureReceipt<'a> {
     pub revision: Revision,
     /// What was destroyed.
     pub destruction: &'a Destruction,
-    /// Cluster time by which every node should have erased it.
+    /// The time by which every node should have erased it.
     pub due: Time,
     /// Status of each current node, and of each node at the time of the destruction.
     pub nodes: Vec<(NodeId, ErasureStatus)>,
@@ -32,7 +32,7 @@ pub enum ErasureStatus {
         /// The log index up to which the node has erased its disk. It is at or after the log entry that destroyed the
         /// material.
         through: Revision,
-        /// Cluster time of the node's report.
+        /// The time of the node's report.
         at: Time,
     },
     /// The node has not reported the erasure yet.
@@ -58,7 +58,8 @@ impl State {
         let current_nodes = self.nodes().map(|(id, _)| id);
         let nodes: BTreeSet<NodeId> = destruction.nodes.iter().copied().chain(current_nodes).collect();
         let nodes = nodes.into_iter().map(|node| (node, self.erasure_status(node, revision))).collect();
-        let due = if destruction.urgent { destruction.at } else { destruction.at.after(ERASURE_DEADLINE) };
+        let at = destruction.at.time(self.now());
+        let due = if destruction.urgent { at } else { at.after(ERASURE_DEADLINE) };
         Some(ErasureReceipt { revision, destruction, due, nodes })
     }
 
@@ -90,20 +91,20 @@ impl State {
     /// the node has not erased is urgent or older than `ERASURE_DELAY`, or more than `ERASURE_BACKLOG_MAX` are waiting,
     /// which bounds the cost of this call. The index is then that of the newest destruction.
     #[must_use]
-    pub fn erasure_due(&self, node: NodeId, now: Time) -> Option<Revision> {
+    pub fn erasure_due(&self, node: NodeId, now: Moment) -> Option<Revision> {
         let from = Revision(self.erased_through(node).map_or(0, |through| through.0.saturating_add(1)));
         // Ignore destruction rows above the last applied index. No such log entries exist, so there is nothing to
         // erase.
         let last = Revision(self.index());
         let pending = self.destruction_table().range(from..).filter(|(revision, _)| **revision <= last);
-        let due = |destruction: &Destruction| destruction.urgent || now >= destruction.at.after(ERASURE_DELAY);
+        let due = |row: &Destruction| row.urgent || row.at.at_most(ERASURE_DELAY).has_passed(now);
         let newest = pending.clone().next_back().map(|(revision, _)| *revision);
         let is_due = pending.enumerate().any(|(older, (_, row))| older >= ERASURE_BACKLOG_MAX || due(row));
         newest.filter(|_| is_due)
     }
 
     /// Returns the time and the entry at which a key was destroyed, on its own or with its namespace.
-    pub(crate) fn key_destruction(&self, namespace: &NamespaceName, key: &kms::Key) -> Option<(Time, Revision)> {
+    pub(crate) fn key_destruction(&self, namespace: &NamespaceName, key: &kms::Key) -> Option<(Moment, Revision)> {
         let Some(at) = key.destroyed else { return self.namespace(namespace)?.lifecycle.destruction() };
         let key_range = (key.id, Revision::NONE)..=(key.id, Revision(u64::MAX));
         let last = self.indexes().receipts.range(key_range).next_back();
@@ -112,9 +113,9 @@ impl State {
 
     /// Whether a destroyed key's tombstone can be removed: its retention period has elapsed and every current node has
     /// erased the key. Removed nodes are ignored, because they will never report.
-    pub(crate) fn is_tombstone_removable(&self, (at, destroyed_by): (Time, Revision), now: Time) -> bool {
+    pub(crate) fn is_tombstone_removable(&self, (at, destroyed_by): (Moment, Revision), now: Moment) -> bool {
         let erased = |node| self.erased_through(node).unwrap_or(Revision::NONE) >= destroyed_by;
-        at.after(DESTROYED_KEY_RETENTION) <= self.without_jump(now) && self.nodes().all(|(node, _)| erased(node))
+        at.at_least(DESTROYED_KEY_RETENTION).has_passed(now) && self.nodes().all(|(node, _)| erased(node))
     }
 
     pub(crate) fn erasure_reports(&self, node: NodeId) -> impl DoubleEndedIterator<Item = (Revision, &ErasureReport)> {
@@ -149,7 +150,7 @@ pub(crate) fn report_erasure(ctx: &mut ApplyContext<'_>, node: NodeId, through: 
             format!("the erasure report of {node} is a duplicate or refers to a future entry"),
         );
     }
-    ctx.state.put_erasure((node, through), ErasureReport { at: ctx.now });
+    ctx.state.put_erasure((node, through), ErasureReport { at: ctx.now.wall });
     let reports: Vec<Revision> = ctx.state.erasure_reports(node).map(|(through, _)| through).collect();
     let surplus = reports.len().saturating_sub(ERASURE_HISTORY_MAX);
     for oldest in reports.into_iter().take(surplus) {
@@ -168,16 +169,20 @@ mod tests {
         let row = |urgent| {
             let key = KeyId([1; 16]);
             let nodes = vec![NodeId(1)];
-            Destruction { key, versions: vec![1], at: Time(0), urgent, nodes, root_epoch: 1 }
+            Destruction { key, versions: vec![1], at: Moment::default(), urgent, nodes, root_epoch: 1 }
         };
         let mut state = State::new();
         state.progress_mut().index = 10;
         // Simulates a row written by a build that kept the log indexes of a lost generation.
         state.put_destruction(Revision(1_000), row(true));
-        assert_eq!(state.erasure_due(NodeId(1), Time::NEVER), None);
+        assert_eq!(state.erasure_due(NodeId(1), Moment::start(Time::NEVER)), None);
         state.put_destruction(Revision(9), row(false));
-        assert_eq!(state.erasure_due(NodeId(1), Time(0)), None, "an urgent row beyond the applied index is ignored");
-        assert_eq!(state.erasure_due(NodeId(1), Time::NEVER), Some(Revision(9)));
+        assert_eq!(
+            state.erasure_due(NodeId(1), Moment::default()),
+            None,
+            "an urgent row beyond the applied index is ignored"
+        );
+        assert_eq!(state.erasure_due(NodeId(1), Moment::start(Time::NEVER)), Some(Revision(9)));
     }
 
     #[test]
@@ -187,11 +192,11 @@ mod tests {
         let key = KeyId([1; 16]);
         let versions = Vec::new();
         let nodes = Vec::new();
-        let row = Destruction { key, versions, at: Time(0), urgent: false, nodes, root_epoch: 1 };
+        let row = Destruction { key, versions, at: Moment::default(), urgent: false, nodes, root_epoch: 1 };
         state.progress_mut().index = max + 1;
         (1..=max).for_each(|index| state.put_destruction(Revision(index), row.clone()));
-        assert_eq!(state.erasure_due(NodeId(1), Time(0)), None);
+        assert_eq!(state.erasure_due(NodeId(1), Moment::default()), None);
         state.put_destruction(Revision(max + 1), row);
-        assert_eq!(state.erasure_due(NodeId(1), Time(0)), Some(Revision(max + 1)));
+        assert_eq!(state.erasure_due(NodeId(1), Moment::default()), Some(Revision(max + 1)));
     }
 }

@@ -83,7 +83,7 @@ pub(super) fn create(
         key.check_usable()?;
         check_names(ctx.state, namespace, object, Some(old))?;
         let mut old = old.clone();
-        old.replace_with(object, ctx.leader_time)?;
+        old.replace_with(object, ctx.now.wall)?;
         replaced = Some((old_name, Key { kmip: Some(Box::new(old)), revision: ctx.revision, ..key.clone() }));
     } else if !object.is_imported {
         check_names(ctx.state, namespace, object, None)?;
@@ -108,7 +108,7 @@ pub(super) fn change(
     change: &KmipChange,
 ) -> HandlerResult {
     let old_key = find_key(ctx, namespace, name)?;
-    let now = ctx.leader_time;
+    let now = ctx.now.wall;
     let old = old_key.live_kmip_object().ok_or_else(|| Refusal::not_found(ResourceKind::Key, name))?;
     ctx.state.check_usable(namespace)?;
     // Disabling a key also stops a thief from renaming or destroying it.

@@ -121,7 +121,7 @@ fn new_key(
     let min_periods = min_periods(ctx, namespace)?;
     ctx.state.check_not_closed(namespace)?;
     if let Some(at) = ctx.state.key(namespace, name).and_then(|key| key.destroyed) {
-        let reserved_until = at.after(DESTROYED_KEY_RETENTION);
+        let reserved_until = at.at_least(DESTROYED_KEY_RETENTION).time(ctx.now);
         let message = format!(
             "key `{name}` was destroyed and its name is reserved until at least {reserved_until}: choose another name"
         );
@@ -199,12 +199,6 @@ pub(crate) fn add_version(
     let mut key = find_key(ctx, namespace, name)?;
     if cause == RotationCause::Created {
         return refuse(Reason::InvalidArgument, "the first version can only be created together with the key");
-    }
-    if cause == RotationCause::Schedule && ctx.state.pending_clock_jump().is_some() {
-        return refuse(
-            Reason::NotDue,
-            "cluster time jumped forward: scheduled rotations are paused until the jump is accepted",
-        );
     }
     if cause.is_automatic() && ctx.state.has_pending_primary(key.id) {
         return refuse(Reason::NotDue, "the previous rotation is not protected yet");

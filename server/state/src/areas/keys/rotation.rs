@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use kms::RotationCause;
-use types::{KeyName, NamespaceName, Time};
+use types::{KeyName, Moment, NamespaceName, Time};
 
 use crate::store::State;
 
@@ -37,16 +37,14 @@ pub struct RotationForecast {
 
 impl State {
     /// Returns the keys that are due for rotation. Namespaces take turns, so that one's backlog delays no other.
-    /// Scheduled rotations are omitted during a pending clock jump.
-    pub fn rotations_due(&self, now: Time) -> impl Iterator<Item = RotationDue<'_>> {
+    pub fn rotations_due(&self, now: Moment) -> impl Iterator<Item = RotationDue<'_>> {
         let indexes = self.indexes();
         // The namespace with the most overdue key goes first.
-        let first_due = indexes.rotations.iter().filter_map(|(namespace, keys)| Some((keys.get_min()?.0, namespace)));
-        let mut scheduled: Vec<_> = first_due.filter(|(due, _)| *due <= now).collect();
+        let first_due = |namespace| self.scheduled_rotations(namespace, now).next().map(|(due, _)| due);
+        let mut scheduled: Vec<_> =
+            indexes.rotations.keys().filter_map(|namespace| Some((first_due(namespace)?, namespace))).collect();
         scheduled.sort_unstable();
-        let others = indexes.usage_rotations.keys().filter(|namespace| {
-            indexes.rotations.get(*namespace).and_then(|keys| keys.get_min()).is_none_or(|(due, _)| *due > now)
-        });
+        let others = indexes.usage_rotations.keys().filter(|namespace| first_due(namespace).is_none());
         let namespaces = others.chain(scheduled.into_iter().map(|(_, namespace)| namespace));
         // Keys count as disabled until their namespace is released from restore quarantine or its destruction is
         // canceled.
@@ -66,15 +64,32 @@ impl State {
     /// Counts the usable keys whose automatic rotation is due. Unlike [`State::rotations_due`], this includes those
     /// that cannot be rotated now.
     #[must_use]
-    pub fn overdue_key_count(&self, now: Time) -> usize {
+    pub fn overdue_key_count(&self, now: Moment) -> usize {
         let scheduled = &self.indexes().rotations;
         let by_usage = &self.indexes().usage_rotations;
-        let scheduled = scheduled.iter().flat_map(|(namespace, keys)| {
-            keys.iter().take_while(move |(due, _)| *due <= now).map(move |(_, name)| (namespace, name))
-        });
+        let scheduled = scheduled
+            .keys()
+            .flat_map(|namespace| self.scheduled_rotations(namespace, now).map(move |(_, name)| (namespace, name)));
         let by_usage = by_usage.iter().flat_map(|(namespace, keys)| keys.iter().map(move |name| (namespace, name)));
         let usable = scheduled.chain(by_usage).filter(|(namespace, _)| self.check_usable(namespace).is_ok());
         usable.collect::<BTreeSet<_>>().len()
+    }
+
+    /// Returns a namespace's keys whose scheduled rotation is due, with the date on which it was due.
+    fn scheduled_rotations<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        now: Moment,
+    ) -> impl Iterator<Item = (Time, &'a KeyName)> {
+        let by_wall = self.indexes().rotations.get(namespace).into_iter().flatten();
+        let by_wall = by_wall.take_while(move |(due, _)| *due <= now.wall).map(|(due, name)| (*due, name));
+        let by_running = self.indexes().running_rotations.get(namespace).into_iter().flatten();
+        let only_by_running =
+            by_running.take_while(move |(due, _)| *due <= now.running).filter_map(move |(_, name)| {
+                let due = self.key(namespace, name)?.next_rotation_time()?;
+                (due.wall() > now.wall).then(|| (due.time(now), name))
+            });
+        by_wall.chain(only_by_running)
     }
 
     /// Returns a namespace's keys that are due, alternating between usage-based and scheduled rotations. Scheduled
@@ -82,13 +97,11 @@ impl State {
     fn rotations_due_in<'a>(
         &'a self,
         namespace: &'a NamespaceName,
-        now: Time,
+        now: Moment,
     ) -> impl Iterator<Item = RotationDue<'a>> {
         let has_memory = self.check_rotation_memory(namespace).is_ok();
-        let scheduled = self.indexes().rotations.get(namespace);
-        let scheduled = scheduled.filter(|_| has_memory && self.pending_clock_jump().is_none()).into_iter().flatten();
-        let by_time =
-            scheduled.take_while(move |(due, _)| *due <= now).map(|(_, name)| (name, RotationCause::Schedule));
+        let scheduled = self.scheduled_rotations(namespace, now).take_while(move |_| has_memory);
+        let by_time = scheduled.map(|(_, name)| (name, RotationCause::Schedule));
         let by_count = self.indexes().usage_rotations.get(namespace).into_iter().flatten();
         interleave(by_count.map(|name| (name, RotationCause::Count)), by_time).filter_map(move |(name, cause)| {
             let key = self.key(namespace, name).filter(|key| !self.has_pending_primary(key.id))?;
@@ -107,7 +120,7 @@ impl State {
     /// Forecasts a key's next automatic rotation. Returns `None` if the key does not rotate automatically.
     #[must_use]
     pub fn rotation_forecast(&self, namespace: &NamespaceName, key: &kms::Key) -> Option<RotationForecast> {
-        let now = self.time();
+        let now = self.now();
         let usage = self.usage(&key.id, key.primary);
         let rotates_by_usage = !key.usage.rotate_after.is_unlimited() || key.is_exhausted_by_restore(key.primary);
         if key.destroyed.is_some()
@@ -118,16 +131,15 @@ impl State {
             return None;
         }
         let nodes = self.node_table().len() as u64;
-        let by_schedule = key.rotation.map(|rotation| rotation.next_due);
+        let by_schedule = key.rotation.map(|rotation| rotation.next_due.time(now));
         let by_count = match usage {
-            _ if key.is_exhausted_by_restore(key.primary) => Some(now),
+            _ if key.is_exhausted_by_restore(key.primary) => Some(now.wall),
             Some(usage) => {
                 let limits = [&key.usage.rotate_after, &key.usage.usage_limit];
                 limits.into_iter().filter_map(|limit| usage.forecast(limit, nodes, now)).min()
             }
             None => None,
         };
-        // Usage wins a tie, because a pending clock jump blocks only scheduled rotations.
         let usage_first = by_count.is_some_and(|count| by_schedule.is_none_or(|schedule| count <= schedule));
         let (time, cause) = match by_schedule {
             Some(schedule) if !usage_first && !key.is_usage_rotation_due(usage) => {
@@ -135,20 +147,18 @@ impl State {
             }
             _ => (by_count, RotationCause::Count),
         };
-        let estimated = cause == RotationCause::Count && time.is_some_and(|time| time > now);
-        Some(RotationForecast { time, cause, estimated, blocked_by: self.rotation_blocker(namespace, key, cause) })
+        let estimated = cause == RotationCause::Count && time.is_some_and(|time| time > now.wall);
+        Some(RotationForecast { time, cause, estimated, blocked_by: self.rotation_blocker(namespace, key) })
     }
 
-    fn rotation_blocker(&self, namespace: &NamespaceName, key: &kms::Key, cause: RotationCause) -> Option<String> {
+    fn rotation_blocker(&self, namespace: &NamespaceName, key: &kms::Key) -> Option<String> {
         let allowed =
             key.check_usable().and_then(|()| key.next_version().map(drop)).and_then(|()| self.check_usable(namespace));
         match allowed.and_then(|()| self.check_rotation_memory(namespace)) {
             Err(refusal) => Some(refusal.message),
-            Ok(()) if key.is_rotation_paused() => Some("rotation is paused until `chancery migrate vault finish`".to_owned()),
-            Ok(()) if cause == RotationCause::Schedule && self.pending_clock_jump().is_some() => Some(
-                "cluster time jumped forward: scheduled rotations are paused until most nodes' clocks have agreed for a while"
-                    .to_owned(),
-            ),
+            Ok(()) if key.is_rotation_paused() => {
+                Some("rotation is paused until `chancery migrate vault finish`".to_owned())
+            }
             Ok(()) => None,
         }
     }

@@ -4,10 +4,9 @@
 
 use kms::ScheduledDestruction;
 use kms::key::ChangeStamp;
-use types::{Cause, KeyId, Millis, NamespaceName, Reason, Refusal, Scope, Time};
+use types::{Cause, KeyId, Millis, Moment, NamespaceName, Reason, Refusal, Scope};
 
 use super::put;
-use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::data_subjects::holds;
 use crate::areas::keys::erasure;
@@ -31,7 +30,7 @@ pub(crate) fn destroy(
     match row.lifecycle {
         NamespaceLifecycle::Destroyed { .. } => return Err(already_destroyed(name)),
         NamespaceLifecycle::DestroyScheduled(scheduled) => {
-            ctx.audit_text("destroy_due", &scheduled.due.to_rfc3339());
+            ctx.audit_text("destroy_due", &scheduled.due.time(ctx.now).to_rfc3339());
             // A repeated request keeps the due time, but can mark the destruction urgent, so that nodes do not delay
             // its erasure.
             if urgent && !scheduled.urgent {
@@ -52,8 +51,8 @@ pub(crate) fn destroy(
     }
     check_not_in_use(ctx, name, row.created, force)?;
     if period > Millis::ZERO {
-        let scheduled = ScheduledDestruction::new(period, urgent, ctx.leader_time);
-        ctx.audit_text("destroy_due", &scheduled.due.to_rfc3339());
+        let scheduled = ScheduledDestruction::new(period, urgent, ctx.now);
+        ctx.audit_text("destroy_due", &scheduled.due.time(ctx.now).to_rfc3339());
         put(ctx, name, Namespace { lifecycle: NamespaceLifecycle::DestroyScheduled(scheduled), ..row });
         return Ok(Reply::Done);
     }
@@ -63,7 +62,6 @@ pub(crate) fn destroy(
 
 /// Executes a scheduled destruction that the leader found due.
 pub(crate) fn execute_due(ctx: &mut ApplyContext<'_>, name: &NamespaceName) -> HandlerResult {
-    checks::no_clock_jump(ctx.state)?;
     ctx.state.check_not_quarantined(name)?;
     let row = ctx.state.find_namespace(name)?.clone();
     check_not_protected(ctx, name)?;
@@ -152,7 +150,7 @@ fn check_not_protected(ctx: &ApplyContext<'_>, name: &NamespaceName) -> Result<(
 fn check_not_in_use(
     ctx: &mut ApplyContext<'_>,
     name: &NamespaceName,
-    created: Time,
+    created: Moment,
     force: bool,
 ) -> Result<(), Refusal> {
     match in_use_reason(ctx.state, name, created) {
@@ -169,7 +167,7 @@ fn check_not_in_use(
 /// as possibly in use.
 ///
 /// Only the namespace's most recent use is looked up, because scanning millions of key versions would block `apply`.
-fn in_use_reason(state: &State, name: &NamespaceName, created: Time) -> Option<String> {
+fn in_use_reason(state: &State, name: &NamespaceName, created: Moment) -> Option<String> {
     if let (subjects @ 1.., _) = state.subject_counts(name) {
         return Some(format!(
             "`{name}` may be in use: it has keys of data subjects ({subjects}), whose use is not tracked"
@@ -177,20 +175,21 @@ fn in_use_reason(state: &State, name: &NamespaceName, created: Time) -> Option<S
     }
     let keys = state.indexes().key_count(name).all;
     let (through, lagging_node) = state.uses_counted_through().filter(|_| keys > 0)?;
-    let is_recent = |at: Time| state.time().since(at) < IDLE_PERIOD;
+    let now = state.now();
+    let is_recent = |at: Moment| now.running.since(at.running) < IDLE_PERIOD;
     let last = state.last_use_table().get(name).filter(|last| is_recent(last.at));
     if let Some(LastUse { at, key, version }) = last {
         let key = state.key_by_id(key).map_or("a key", |(_, key, _)| key.as_str());
         return Some(format!(
             "`{name}` is in use: version {version} of `{key}` was last used at {}, and requests for any of its keys ({keys}) would be refused from now on",
-            at.to_rfc3339()
+            at.time(now).to_rfc3339()
         ));
     }
     let complete_since = state.uses_complete_since();
-    let reason = if state.time().since(through) > USAGE_REPORT_LAG_MAX {
-        format!("{lagging_node} was last seen at {}: start or remove it", through.to_rfc3339())
-    } else if created < complete_since && is_recent(complete_since) {
-        format!("usage data before {} is incomplete", complete_since.to_rfc3339())
+    let reason = if now.running.since(through.running) > USAGE_REPORT_LAG_MAX {
+        format!("{lagging_node} was last seen at {}: start or remove it", through.time(now).to_rfc3339())
+    } else if created.running < complete_since.running && is_recent(complete_since) {
+        format!("usage data before {} is incomplete", complete_since.time(now).to_rfc3339())
     } else {
         return None;
     };

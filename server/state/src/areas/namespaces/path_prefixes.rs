@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use ca::RevocationTarget;
 use types::path_prefixes::{check_prefix, is_under, overlap};
-use types::{Member, NamespaceName, PathPrefixes, Principal, Reason, Refusal, Time};
+use types::{Member, Millis, Moment, NamespaceName, PathPrefixes, Principal, Reason, Refusal};
 
 use crate::areas::context::{ApplyContext, refuse};
 use crate::limits::{AWS_CREDENTIALS_TTL, PATH_PREFIXES_MAX, SVID_TTL_MAX};
@@ -31,7 +31,7 @@ pub(super) fn change(
     ctx: &mut ApplyContext<'_>,
     name: &NamespaceName,
     prefixes: &[String],
-) -> Result<BTreeMap<String, Time>, Refusal> {
+) -> Result<BTreeMap<String, Moment>, Refusal> {
     let row = ctx.state.namespace(name);
     let old = row.map(|row| row.settings.path_prefixes.clone()).unwrap_or_default();
     let mut removed_at = row.map(|row| row.removed_path_prefixes.clone()).unwrap_or_default();
@@ -69,7 +69,7 @@ pub(super) fn change(
         removed_at.remove(prefix);
     }
     removed_at.retain(|prefix, _| !prefixes.contains(prefix));
-    removed_at.extend(removed.iter().map(|prefix| ((*prefix).clone(), ctx.now.max(ctx.leader_time))));
+    removed_at.extend(removed.iter().map(|prefix| ((*prefix).clone(), ctx.now)));
     Ok(removed_at)
 }
 
@@ -110,21 +110,18 @@ fn release_obstacle(
     owner: &NamespaceName,
     prefix: &str,
     references: &References,
-    now: Time,
+    now: Moment,
 ) -> Option<String> {
     let row = state.namespace(owner)?;
     let destroyed = row.lifecycle.destruction().map(|(at, _)| at);
     let remove = format!("`chancery namespace update {owner} --remove-path-prefix {prefix}`");
-    let Some(ended) = row.removed_path_prefixes.get(prefix).copied().into_iter().chain(destroyed).min() else {
+    let Some(ended) = row.removed_path_prefixes.get(prefix).copied().or(destroyed) else {
         return Some(format!("choose another prefix, or run {remove}"));
     };
     // AWS credentials can outlast their SVID.
-    let expired = ended.after(SVID_TTL_MAX).after(AWS_CREDENTIALS_TTL);
-    if now < expired {
-        return Some(format!("its SVIDs may be valid until {}, so try again then", expired.to_rfc3339()));
-    }
-    if state.earliest_time_for(ended) < expired {
-        return Some("a clock jump is unconfirmed, so check `chancery cluster status`".to_owned());
+    let expired = ended.at_least(Millis(SVID_TTL_MAX.0 + AWS_CREDENTIALS_TTL.0));
+    if !expired.has_passed(now) {
+        return Some(format!("its SVIDs may be valid until {}, so try again then", expired.time(now).to_rfc3339()));
     }
     // The namespace keeps the IDs that one of its current prefixes covers.
     let is_kept = |path: &str| destroyed.is_none() && row.settings.path_prefixes.iter().any(|own| is_under(path, own));
@@ -161,7 +158,7 @@ fn references(state: &State) -> References {
         }
     }
     for (_, row) in state.access_token_table().iter() {
-        if row.revoked.is_none() && state.earliest_time_for(row.created) < row.grant.expires {
+        if row.revoked.is_none() && !row.grant.expires.has_passed_for_good(state.now()) {
             add_principal(&row.grant.principal, "has an access token, so revoke it first");
         }
     }

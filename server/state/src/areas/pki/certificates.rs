@@ -66,8 +66,7 @@ pub(crate) fn add(
     let state = &*ctx.state;
     let spec = state.check_certificate_names(namespace, profile, ctx.actor, &certificate.names)?;
     let rules = state.find_certificate_profile(namespace, profile)?;
-    let active = state.certificate_issuer(&rules.issuer).and_then(|issuer| issuer.active());
-    let active = active.filter(|(_, version)| version.key.id == certificate.issuer_key);
+    let active = state.signing_version(&rules.issuer).filter(|(_, version)| version.key.id == certificate.issuer_key);
     let is_covered = active
         .and_then(|(_, version)| version.chain.as_ref())
         .is_some_and(|chain| certificate.not_after <= chain.not_after());
@@ -134,13 +133,13 @@ pub(crate) fn revoke(
         (Some(row), _) if row.namespace == *namespace => row.clone(),
         (None, Some(presented)) if presented.serial == serial => {
             ctx.state.check_presented_owner(namespace, presented)?;
-            if presented.not_after < ctx.now {
+            if presented.not_after < ctx.now.wall {
                 let message = format!("the certificate expired at {}: it needs no revocation", presented.not_after);
                 return refuse(Reason::PreconditionFailed, message);
             }
             // No limit applied when such a certificate was issued, so revoking them could fill the state.
             let may_be_unstored = presented.not_after.before(UNSTORED_LEAF_TTL_MAX)
-                <= ctx.now.min(presented.not_before.after(LEAF_BACKDATE_MAX));
+                <= ctx.now.wall.min(presented.not_before.after(LEAF_BACKDATE_MAX));
             if ctx.state.version() >= 4 && (may_be_unstored || ctx.state.is_imported_key(&presented.issuer_key)) {
                 ctx.state.check_inventory_capacity(namespace, presented.der.len())?;
             }
@@ -152,7 +151,7 @@ pub(crate) fn revoke(
         ctx.state.move_to_imported_revocations(serial, &other)?;
     }
     audit_certificate(ctx, serial, &row);
-    let revocation = row.revocation.unwrap_or(CertificateRevocation { at: ctx.now, reason });
+    let revocation = row.revocation.unwrap_or(CertificateRevocation { at: ctx.now.wall, reason });
     ctx.audit_text("revocation_reason", revocation.reason.as_str());
     if row.revocation.is_some() {
         ctx.audit_text("revoked_since", &revocation.at.to_rfc3339());
@@ -187,13 +186,13 @@ impl ApplyContext<'_> {
         let namespaces: BTreeSet<&NamespaceName> = requesters.map(|(namespace, _)| namespace).collect();
         let rows: Vec<_> = namespaces
             .into_iter()
-            .flat_map(|namespace| state.valid_certificates(namespace, state.earliest_time()))
+            .flat_map(|namespace| state.possibly_valid_certificates(namespace))
             .filter(|(_, row)| matches(row))
             .map(|(serial, row)| (serial, row.clone()))
             .collect();
         if !rows.is_empty() {
             self.audit_count("certificates_revoked", rows.len() as u64);
-            let revocation = CertificateRevocation { at: self.now, reason: RevocationReason::Unspecified };
+            let revocation = CertificateRevocation { at: self.now.wall, reason: RevocationReason::Unspecified };
             self.state.revoke_certificates(rows, revocation, self.revision);
         }
     }
@@ -259,7 +258,7 @@ impl State {
         };
         if let Some(version) = issuer.versions.get_mut(&number) {
             version.revocation_count = version.revocation_count.saturating_add(count);
-            version.last_revoked = version.last_revoked.max(Some(at));
+            version.last_revoked = Some(at);
         }
         self.put_certificate_issuer(name, issuer);
     }

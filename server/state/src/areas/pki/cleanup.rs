@@ -28,15 +28,17 @@ impl State {
     }
 
     fn is_revocation_due(&self, namespace: &NamespaceName) -> bool {
-        self.check_not_destroyed(namespace).is_err()
-            && self.valid_certificates(namespace, self.earliest_time()).next().is_some()
+        self.check_not_destroyed(namespace).is_err() && self.possibly_valid_certificates(namespace).next().is_some()
     }
 
     fn removable_certificates(&self) -> impl Iterator<Item = Serial> {
-        self.indexes().certificates.by_namespace.iter().flat_map(move |(namespace, rows)| {
+        self.indexes().certificates.by_running_expiry.iter().flat_map(move |(namespace, rows)| {
             let retention = self.certificate_retention(namespace);
-            let now = self.earliest_time();
-            rows.iter().take_while(move |(not_after, _)| not_after.after(retention) <= now).map(|(_, serial)| *serial)
+            let now = self.now();
+            let old = rows.iter().take_while(move |(expiry, _)| expiry.after(retention) <= now.running);
+            old.map(|(_, serial)| *serial).filter(move |serial| {
+                self.certificate_table().get(serial).is_some_and(|row| row.has_expired_for(retention, now))
+            })
         })
     }
 
@@ -64,11 +66,11 @@ impl State {
     /// A version is kept while the inventory has its certificates, which outlive its chain if a shorter one was
     /// imported later.
     fn is_version_removable(&self, version: &CertificateIssuerVersion) -> bool {
+        let Some(chain) = &version.chain else { return false };
+        let end = chain.not_after().after(CERTIFICATE_RETENTION);
         version.state == CertificateIssuerState::Retired
-            && version
-                .chain
-                .as_ref()
-                .is_some_and(|chain| chain.not_after().after(CERTIFICATE_RETENTION) <= self.earliest_time())
+            && end <= self.time()
+            && version.created.until(end).has_passed_for_good(self.now())
             && !self.indexes().certificates.by_issuer_key.contains_key(&version.key.id)
     }
 }
@@ -111,10 +113,10 @@ pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
 
 /// Revokes one batch of a namespace's valid certificates, and returns their number.
 fn revoke_batch(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName) -> u64 {
-    let batch = ctx.state.valid_certificates(namespace, ctx.state.earliest_time()).take(CERTIFICATE_BATCH_MAX);
+    let batch = ctx.state.possibly_valid_certificates(namespace).take(CERTIFICATE_BATCH_MAX);
     let batch: Vec<_> = batch.map(|(serial, row)| (serial, row.clone())).collect();
     let count = batch.len() as u64;
-    let revocation = CertificateRevocation { at: ctx.now, reason: RevocationReason::CessationOfOperation };
+    let revocation = CertificateRevocation { at: ctx.now.wall, reason: RevocationReason::CessationOfOperation };
     ctx.state.revoke_certificates(batch, revocation, ctx.revision);
     ctx.audit_count("certificates_revoked", count);
     count

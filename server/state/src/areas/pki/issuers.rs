@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ca::Serial;
 use ca::pki::{Chain, RevocationList, RevokedCertificate, Subject};
-use types::{Action, CertificateIssuerName, KeyId, Reason, Refusal, ResourceKind, Revision, SpkiHash};
+use types::{Action, CertificateIssuerName, KeyId, Reason, Refusal, ResourceKind, Revision, SpkiHash, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
@@ -143,7 +143,8 @@ fn new_issuer(
     check_settings(settings)?;
     let subject = subject.clone();
     let settings = settings.clone();
-    Ok(CertificateIssuer { subject, settings, versions: BTreeMap::new(), created: ctx.now, revision: ctx.revision })
+    let created = ctx.now.wall;
+    Ok(CertificateIssuer { subject, settings, versions: BTreeMap::new(), created, revision: ctx.revision })
 }
 
 /// Adds a version in place of the pending one. It is active if it has a chain.
@@ -207,7 +208,7 @@ pub(crate) fn replace_versions(
         key: key.clone(),
         state: CertificateIssuerState::Active,
         chain: Some(chain.clone()),
-        created: ctx.leader_time,
+        created: ctx.now,
         revocation_count: 0,
         last_revoked: None,
     };
@@ -251,7 +252,7 @@ pub(super) fn import(
         );
         return refuse(Reason::PreconditionFailed, message);
     };
-    if chain.not_after() <= ctx.now {
+    if chain.not_after() <= ctx.now.wall {
         let message = format!("the chain expired at {}: get a new certificate", chain.not_after());
         return refuse(Reason::InvalidArgument, message);
     }
@@ -275,13 +276,13 @@ fn activate(row: &mut CertificateIssuer, number: u32, chain: &Chain) {
 
 fn delete(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, force: bool) -> HandlerResult {
     let state = &*ctx.state;
-    let now = ctx.state.earliest_time();
     let row = state.find_certificate_issuer(name)?;
     svid_root::check_issuer_change(state, name, None)?;
     let profiles = state.profiles_of_issuer(name).count();
     // Revoked certificates count too, because they would lose their CRL.
-    let certificates: usize =
-        row.versions.values().map(|version| state.certificates_of_issuer_key(&version.key.id, now).count()).sum();
+    let signed =
+        row.versions.values().flat_map(|version| state.certificates_of_issuer_key(&version.key.id, Time::EPOCH));
+    let certificates = signed.filter(|(_, row)| row.may_be_valid(ctx.now)).count();
     if !force && (profiles > 0 || certificates > 0) {
         let message = format!(
             "certificate issuer `{name}` is in use (profiles: {profiles}, unexpired certificates: {certificates}): \

@@ -173,8 +173,7 @@ impl State {
         let owners: BTreeSet<_> = claims.iter().map(|(owner, _)| *owner).filter(|owner| *owner != namespace).collect();
         let only_added = NameScope { granted_patterns: added.to_vec(), ..NameScope::default() };
         for owner in owners {
-            let rows =
-                self.valid_certificates(owner, self.earliest_time()).filter(|(_, row)| related.contains(&row.issuer));
+            let rows = self.possibly_valid_certificates(owner).filter(|(_, row)| related.contains(&row.issuer));
             let names = rows.flat_map(|(_, row)| row.names.iter().filter(|name| !name.repeats_alternative(&row.names)));
             let matched =
                 names.filter(|name| only_added.owns_by_pattern(name).is_some() && self.own_spiffe_id(name).is_none());

@@ -118,7 +118,7 @@ fn set(
         state.check_takes_no_name(namespace, issuer, &new_claims)?;
     }
     state.check_delegation_kept((namespace, name), Some((issuer, spec)))?;
-    let created = old.map_or(ctx.now, |old| old.created);
+    let created = old.map_or(ctx.now.wall, |old| old.created);
     let row = CertificateProfile { issuer: issuer.clone(), spec: spec.clone(), created, revision: ctx.revision };
     let old_values = old.map(values).unwrap_or_default();
     ctx.audit_changes(&old_values, &values(&row));

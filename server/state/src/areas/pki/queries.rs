@@ -4,8 +4,11 @@ use ca::Serial;
 use ca::pki::Chain;
 use types::{CertificateIssuerName, CertificateProfileName, Millis, NamespaceName, SpkiHash, Time};
 
+use crate::areas::checks::CLOCK_SLACK;
 use crate::limits::CREDENTIAL_EXPIRY_WARNING;
-use crate::model::{Certificate, CertificateIssuer, CertificateIssuerVersion, CertificateProfile, ImportedCrl};
+use crate::model::{
+    Certificate, CertificateIssuer, CertificateIssuerState, CertificateIssuerVersion, CertificateProfile, ImportedCrl,
+};
 use crate::queries::page::{Page, namespace_range, page, range_after};
 use crate::store::State;
 use crate::store::indexes::certificates::{ExpirySet, names_hash};
@@ -44,6 +47,28 @@ impl State {
     ) -> Option<(&CertificateIssuerName, u32, &CertificateIssuerVersion)> {
         self.certificate_issuers()
             .find_map(|(name, row)| row.version_with_key(key).map(|(number, version)| (name, number, version)))
+    }
+
+    /// Returns the version with which an issuer signs certificates, and its number. That is the active one, unless it
+    /// was created while the clocks were ahead and is not valid yet. The newest valid version then takes its place,
+    /// unless a compromised node could use its key.
+    #[must_use]
+    pub fn signing_version(&self, name: &CertificateIssuerName) -> Option<(u32, &CertificateIssuerVersion)> {
+        let issuer = self.certificate_issuer(name)?;
+        let has_begun = |chain: &Chain| chain.not_before() <= self.time().after(CLOCK_SLACK);
+        let mut retired = issuer.versions.iter().filter(|(_, row)| row.state == CertificateIssuerState::Retired);
+        let substitute = retired.rfind(|(_, row)| {
+            issuer.active_chain().is_some_and(|chain| !has_begun(chain))
+                && row.chain.as_ref().is_some_and(|chain| has_begun(chain) && self.time() < chain.not_after())
+                && !self.is_exposed(&row.key.key_wrapped)
+        });
+        substitute.map(|(number, row)| (*number, row)).or_else(|| issuer.active())
+    }
+
+    /// Returns the chain of an issuer's [signing version](State::signing_version).
+    #[must_use]
+    pub fn signing_chain(&self, name: &CertificateIssuerName) -> Option<&Chain> {
+        self.signing_version(name)?.1.chain.as_ref()
     }
 
     /// Returns the time from which an issuer should be renewed: when its active chain has less left than 30 days or
@@ -141,6 +166,14 @@ impl State {
         self.certificates_in(set, Some((now, Serial::MIN)))
     }
 
+    /// Like [`State::valid_certificates`], but also returns those that have only expired by clocks that may be ahead.
+    pub(crate) fn possibly_valid_certificates<'a>(
+        &'a self,
+        namespace: &NamespaceName,
+    ) -> impl Iterator<Item = (Serial, &'a Certificate)> + use<'a> {
+        self.valid_certificates(namespace, Time::EPOCH).filter(move |(_, row)| row.may_be_valid(self.now()))
+    }
+
     /// Whether the certificate's namespace has an unrevoked certificate for the same names that was issued later and
     /// expires later. Expiry warnings should skip such a certificate.
     #[must_use]
@@ -153,7 +186,7 @@ impl State {
         // Revisions keep their order when the clocks are corrected, but revoking a certificate changes its revision.
         let is_newer = |row: &Certificate| match certificate.revocation {
             None => row.revision >= certificate.revision,
-            Some(_) => row.created >= certificate.created,
+            Some(_) => row.created.running >= certificate.created.running,
         };
         // One that was issued while the clocks were ahead may not be valid in time.
         let needed = certificate.not_after.max(self.time());
@@ -193,14 +226,12 @@ impl State {
         self.certificates_in(self.indexes().certificates.by_issuer_key.get(key), Some((since, Serial::MIN)))
     }
 
-    /// Returns the revoked certificates that an issuer key signed and that expire at or after `since`, ordered by
-    /// expiry. Removing old rows does not change the result while `since` is less than 2 days ago.
+    /// Returns the revoked certificates that an issuer key signed, ordered by expiry.
     pub fn revoked_certificates<'a>(
         &'a self,
         key: &SpkiHash,
-        since: Time,
     ) -> impl Iterator<Item = (Serial, &'a Certificate)> + use<'a> {
-        self.certificates_in(self.indexes().certificates.revoked_by_issuer_key.get(key), Some((since, Serial::MIN)))
+        self.certificates_in(self.indexes().certificates.revoked_by_issuer_key.get(key), None)
     }
 
     /// Whether a namespace's inventory has a certificate for this public key that was revoked as compromised.

@@ -155,7 +155,7 @@ mod tests {
                 not_before: Time(0),
                 not_after: Time(1),
                 der: Vec::new(),
-                created: Time(0),
+                created: types::Moment::default(),
                 revocation: None,
                 revision: Revision(1),
             };

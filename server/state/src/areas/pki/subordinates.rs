@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use ca::Serial;
 use ca::pki::{CertificateName, Profile, SubordinateCa};
 use types::{CertificateIssuerName, CertificateProfileName, NamespaceName, Reason, Refusal};
 
@@ -80,7 +79,8 @@ impl State {
         if new.is_some_and(|(issuer, spec)| *issuer == old.issuer && spec.includes_delegation(&old.spec)) {
             return Ok(());
         }
-        let unexpired = self.certificates_by_expiry(Some(namespace), Some((self.earliest_time(), Serial::MIN)));
+        let unexpired =
+            self.certificates_by_expiry(Some(namespace), None).filter(|(_, row)| row.may_be_valid(self.now()));
         let ends = unexpired.filter(|(_, row)| row.profile.as_ref() == Some(profile)).map(|(_, row)| row.not_after);
         let Some(end) = ends.max() else { return Ok(()) };
         let message = format!(

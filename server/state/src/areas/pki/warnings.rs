@@ -30,7 +30,7 @@ impl State {
     /// Describes the issuers whose certificate was generated while the clocks were ahead.
     fn future_issuer_warnings(&self) -> impl Iterator<Item = String> {
         self.certificate_issuers().filter_map(|(name, row)| {
-            let start = ca::keys::validity(row.active_chain()?.certificate()).ok()?.start;
+            let start = row.active_chain()?.not_before();
             (start > self.time().after(CLOCK_SLACK)).then(|| {
                 format!(
                     "the certificate of issuer `{name}` is not valid until {start}: run `chancery ca issuer renew \

@@ -1,7 +1,7 @@
 //! Handles peer unseal, in which the leader sends the root key to a restarted node (`docs/spec/seal.md`). This covers
 //! the cluster-wide setting, unseal grants, and the key transfer, which is committed before the key is sent.
 
-use types::{Action, Millis, NodeId, Principal, Reason, Refusal, Revision, Time};
+use types::{Action, Millis, Moment, NodeId, Principal, Reason, Refusal, Revision};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
@@ -54,13 +54,13 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PeerUnsealCommand) -> 
 }
 
 impl State {
-    /// Checks whether a key transfer would be allowed at the leader's `clock`, so that refused attempts need no log
-    /// entry.
+    /// Checks whether a key transfer would be allowed at `now`, so that refused attempts need no log entry. The leader
+    /// passes its own time, so that a long stop counts even before wall time has followed the clocks.
     ///
     /// # Errors
     /// Returns the refusal that applying the transfer would produce.
-    pub fn check_key_transfer(&self, transfer: &KeyTransfer, clock: Time) -> Result<(), Refusal> {
-        authorize_transfer(self, transfer, self.time().max(clock)).map(drop)
+    pub fn check_key_transfer(&self, transfer: &KeyTransfer, now: Moment) -> Result<(), Refusal> {
+        authorize_transfer(self, transfer, now).map(drop)
     }
 
     /// Returns the peer unseal state, or `None` if it was never configured, which means disabled.
@@ -85,19 +85,11 @@ fn approve(ctx: &mut ApplyContext<'_>, node: NodeId) -> HandlerResult {
     let mut row = current(ctx);
     check_enabled(&row)?;
     check_voter(ctx.state, node)?;
-    if ctx.state.pending_clock_jump().is_some() {
-        // A pending clock jump may still move cluster time by a day, which would expire the grant immediately.
-        let message = "a clock jump is pending, so the grant's expiry would be unreliable: try again once the jump is accepted \
-                    (see `chancery cluster status`)";
-        return refuse(Reason::PreconditionFailed, message);
-    }
-    let now = ctx.now;
-    let granted_by = ctx.actor.clone();
-    let expires = now.after(PEER_UNSEAL_GRANT_TTL);
-    row.grants.retain(|_, grant| grant.expires > now);
-    row.grants.insert(node, UnsealGrant { expires, granted_at: ctx.leader_time, granted_by });
+    let expires = ctx.now.at_most(PEER_UNSEAL_GRANT_TTL);
+    row.grants.retain(|_, grant| !grant.expires.has_passed_for_good(ctx.now));
+    row.grants.insert(node, UnsealGrant { expires, granted_by: ctx.actor.clone() });
     put(ctx, row);
-    ctx.audit_text("until", &expires.to_rfc3339());
+    ctx.audit_text("until", &expires.wall().to_rfc3339());
     Ok(Reply::Done)
 }
 
@@ -117,7 +109,7 @@ fn record_transfer(ctx: &mut ApplyContext<'_>, transfer: &KeyTransfer) -> Handle
     ctx.audit_count("node", transfer.node.0);
     ctx.audit_text("address", &transfer.address);
     ctx.audit_count("transferred_by", transfer.leader.0);
-    let reason = authorize_transfer(ctx.state, transfer, ctx.leader_time)?;
+    let reason = authorize_transfer(ctx.state, transfer, ctx.now)?;
     let mut row = current(ctx);
     match reason {
         TransferReason::Granted(granted_by) => {
@@ -127,12 +119,12 @@ fn record_transfer(ctx: &mut ApplyContext<'_>, transfer: &KeyTransfer) -> Handle
         }
         TransferReason::RecentlyOnline(offline) => ctx.audit_count("offline_ms", offline.0),
     }
-    row.last_transfers.insert(transfer.node, ctx.leader_time);
+    row.last_transfers.insert(transfer.node, ctx.now.running);
     put(ctx, row);
     Ok(Reply::Done)
 }
 
-fn authorize_transfer(state: &State, transfer: &KeyTransfer, leader_time: Time) -> Result<TransferReason, Refusal> {
+fn authorize_transfer(state: &State, transfer: &KeyTransfer, now: Moment) -> Result<TransferReason, Refusal> {
     let KeyTransfer { node, leader, address: _, address_verified } = transfer;
     let row = state.peer_unseal().cloned().unwrap_or_default();
     check_enabled(&row)?;
@@ -144,47 +136,26 @@ fn authorize_transfer(state: &State, transfer: &KeyTransfer, leader_time: Time) 
         let message = format!("{message}: an admin can allow it with `chancery seal approve {node}`");
         refuse(Reason::PermissionDenied, message)
     };
-    // During a pending clock jump, neither the time offline nor a grant's expiry is reliable.
-    if state.pending_clock_jump().is_some() {
-        return deny(format!("a clock jump is pending, so it is unknown how long {node} was offline"));
+    let is_valid =
+        |grant: &&UnsealGrant| !grant.expires.has_passed(now) && state.check_credential(&grant.granted_by, now).is_ok();
+    if let Some(grant) = row.grants.get(node).filter(is_valid) {
+        return check_rate_limit(&row, *node, now).map(|()| TransferReason::Granted(grant.granted_by.clone()));
     }
-    if let Some(grant) = row.grants.get(node).filter(|grant| is_grant_valid(state, grant, leader_time)) {
-        return check_rate_limit(&row, *node, leader_time).map(|()| TransferReason::Granted(grant.granted_by.clone()));
-    }
-    match time_offline(state, *node, leader_time).filter(|offline| *offline < PEER_UNSEAL_WINDOW) {
-        Some(offline) if *address_verified => {
-            check_rate_limit(&row, *node, leader_time).map(|()| TransferReason::RecentlyOnline(offline))
+    let window = state.report(*node).map(|report| report.at.at_most(PEER_UNSEAL_WINDOW));
+    match window.filter(|window| !window.has_passed(now)) {
+        Some(window) if *address_verified => {
+            let offline = Millis(PEER_UNSEAL_WINDOW.0.saturating_sub(window.remaining(now).0));
+            check_rate_limit(&row, *node, now).map(|()| TransferReason::RecentlyOnline(offline))
         }
         Some(_) => deny(format!("{node} is not connecting from its registered address")),
         None => deny(format!("{node} was offline for too long")),
     }
 }
 
-/// Returns the time since the voter's last report, as the larger of the values by cluster time and by the leader's
-/// clock. Cluster time stalls while all nodes are down, and a clock may have been set back. Returns `None` if the voter
-/// never reported, or its report is dated in the future.
-fn time_offline(state: &State, node: NodeId, leader_time: Time) -> Option<Millis> {
-    let report = state.report(node).filter(|report| report.at <= state.time() && report.last_seen <= leader_time)?;
-    Some(state.time().since(report.at).max(leader_time.since(report.last_seen)))
-}
-
-/// Whether the grant is unexpired by both cluster time and the leader's clock, and the granting operator's credential
-/// is still valid.
-fn is_grant_valid(state: &State, grant: &UnsealGrant, leader_time: Time) -> bool {
-    let UnsealGrant { expires, granted_at, granted_by } = grant;
-    *expires > state.time()
-        && leader_time.since(*granted_at) < PEER_UNSEAL_GRANT_TTL
-        && state.check_credential(granted_by, leader_time).is_ok()
-}
-
 /// Rate-limits root key transfers per voter. A voter that just received the key is still unsealing, so a second request
 /// may come from an impostor.
-///
-/// Uses `leader_time`, because cluster time may stall until the voter is unsealed. If the previous transfer is dated in
-/// the future because a clock was set back, the limit does not apply.
-fn check_rate_limit(row: &PeerUnseal, node: NodeId, leader_time: Time) -> Result<(), Refusal> {
-    let last = row.last_transfers.get(&node).filter(|last| **last <= leader_time).map(|last| leader_time.since(*last));
-    if last.is_some_and(|last| last < PEER_UNSEAL_COOLDOWN) {
+fn check_rate_limit(row: &PeerUnseal, node: NodeId, now: Moment) -> Result<(), Refusal> {
+    if row.last_transfers.get(&node).is_some_and(|last| now.running.since(*last) < PEER_UNSEAL_COOLDOWN) {
         let message = format!(
             "{node} received the root key a moment ago: the limit is one transfer every {} s",
             PEER_UNSEAL_COOLDOWN.0 / 1_000

@@ -97,7 +97,7 @@ fn begin(ctx: &mut ApplyContext<'_>, quorum: Option<&[u8]>) -> HandlerResult {
         id: None,
         quorum: quorum.map(<[u8]>::to_vec),
         requested_by: ctx.actor.clone(),
-        since: ctx.now,
+        since: ctx.now.wall,
         confirmed: BTreeSet::new(),
     };
     put(ctx, RootKeys { staged: Some(staged), ..row });
@@ -197,7 +197,7 @@ fn activate(
         }
     }
     ctx.state.put_cluster(Cluster { key_wrapped: cluster_key.to_vec(), ..cluster });
-    put(ctx, RootKeys { epoch, id: Some(id), since: Some(ctx.now), staged: None, ..row });
+    put(ctx, RootKeys { epoch, id: Some(id), since: Some(ctx.now.wall), staged: None, ..row });
     // Makes an in-flight namespace creation fail its preconditions, so that its key-encryption key is wrapped again
     // under the new root key.
     ctx.bump_global_revision();

@@ -91,14 +91,14 @@ fn create_exception(ctx: &mut ApplyContext<'_>, name: &ExceptionName, new: &Comp
             return refuse(Reason::InvalidArgument, message);
         }
     }
-    let latest = ctx.leader_time.after(EXCEPTION_DURATION_MAX).after(CLOCK_SLACK);
-    if new.expires <= ctx.leader_time || new.expires > latest {
+    let latest = ctx.now.wall.after(EXCEPTION_DURATION_MAX).after(CLOCK_SLACK);
+    if new.expires <= ctx.now.wall || new.expires > latest {
         let message = format!("an exception must expire within {EXCEPTION_DURATION_MAX}: choose another duration");
         return refuse(Reason::InvalidArgument, message);
     }
     match ctx.state.exception(name) {
         None => checks::capacity("exceptions", ctx.state.exception_table().len(), EXCEPTIONS_MAX)?,
-        Some(old) if old.value.expires <= ctx.leader_time => {}
+        Some(old) if old.expires().has_passed(ctx.now) => {}
         Some(_) => {
             let message = format!("exception `{name}` already exists: delete it or choose another name");
             return refuse(Reason::AlreadyExists, message);
@@ -141,9 +141,8 @@ fn prune_exceptions(ctx: &mut ApplyContext<'_>) -> HandlerResult {
 }
 
 fn old_exceptions(state: &State) -> impl Iterator<Item = &ExceptionName> {
-    let is_old = |row: &Authored<ComplianceException>| {
-        state.earliest_time_for(row.updated).since(row.value.expires) > EXCEPTION_RETENTION
-    };
+    let is_old =
+        |row: &Authored<ComplianceException>| row.expires().then_at_least(EXCEPTION_RETENTION).has_passed(state.now());
     state.exceptions().filter_map(move |(name, row)| is_old(row).then_some(name))
 }
 
@@ -187,7 +186,7 @@ fn report_failure(ctx: &mut ApplyContext<'_>, check: &CheckName, alert: &Alert) 
     if !ctx.state.is_new_failure(check) {
         return refuse(Reason::Conflict, "the failure is already recorded, or the check has no baseline");
     }
-    let change = merging::plan_failure(ctx.state, alert, ctx.leader_time);
+    let change = merging::plan_failure(ctx.state, alert, ctx.now);
     let reply = findings::store(ctx, change)?;
     ctx.state.put_check_status(check.clone(), CheckStatus::Fail);
     Ok(reply)

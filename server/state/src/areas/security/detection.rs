@@ -25,7 +25,7 @@ use crate::limits::{
 use crate::model::{Authored, DetectionCommand, Reply, SecuritySettings};
 use crate::store::State;
 
-/// How far before cluster time a window may start, to allow for the caller's clock and for the time to commit it.
+/// How far before the present a window may start, to allow for the caller's clock and for the time to commit it.
 const START_SLACK: Millis = Millis::from_secs(60);
 
 pub(crate) fn describe(command: &DetectionCommand) -> Description<'_> {
@@ -153,7 +153,7 @@ fn list_target(name: &IndicatorListName) -> Target<'_> {
 }
 
 pub(super) fn authored<T>(ctx: &ApplyContext<'_>, value: T) -> Authored<T> {
-    Authored { value, actor: ctx.actor.clone(), updated: ctx.leader_time, revision: ctx.revision }
+    Authored { value, actor: ctx.actor.clone(), updated: ctx.now, revision: ctx.revision }
 }
 
 fn set_rule(ctx: &mut ApplyContext<'_>, name: &RuleName, text: &str) -> Result<(), Refusal> {
@@ -274,13 +274,15 @@ fn delete_canary(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, key: &Ke
 
 fn create_window(ctx: &mut ApplyContext<'_>, name: &WindowName, window: &Window) -> Result<(), Refusal> {
     check_window(ctx, window)?;
-    let old = match ctx.state.window(name).map(|row| &row.value) {
+    let old = match ctx.state.window(name) {
         None => {
             checks::capacity("windows", ctx.state.window_table().len(), WINDOWS_MAX)?;
             Values::new()
         }
         // A deployment can use the same name each time. An ended drill keeps its name, because the metrics count it.
-        Some(old) if old.kind == WindowKind::Maintenance && old.end <= ctx.leader_time => window_values(old),
+        Some(old) if old.value.kind == WindowKind::Maintenance && old.end().has_passed(ctx.now) => {
+            window_values(&old.value)
+        }
         Some(_) => {
             let message = format!("window `{name}` already exists: delete it or choose another name");
             return refuse(Reason::AlreadyExists, message);
@@ -304,11 +306,11 @@ fn check_window(ctx: &ApplyContext<'_>, window: &Window) -> Result<(), Refusal> 
         "a window's subject must be a principal, or a prefix followed by one `*`".to_owned()
     } else if window.subject.len().max(window.reason.len()) > ALERT_TEXT_BYTES_MAX {
         format!("a window's subject and reason can each be at most {ALERT_TEXT_BYTES_MAX} bytes")
-    } else if window.start.after(START_SLACK) < ctx.now {
+    } else if window.start.after(START_SLACK) < ctx.now.wall {
         "a window cannot start in the past: leave out the start time to start it now".to_owned()
-    } else if window.start > ctx.leader_time.after(WINDOW_LEAD_MAX) {
+    } else if window.start > ctx.now.wall.after(WINDOW_LEAD_MAX) {
         format!("a window must start within {WINDOW_LEAD_MAX}: choose an earlier start time")
-    } else if window.end <= window.start.max(ctx.now) || window.end.since(window.start) > WINDOW_DURATION_MAX {
+    } else if window.end <= window.start.max(ctx.now.wall) || window.end.since(window.start) > WINDOW_DURATION_MAX {
         format!("a window must end in the future, and can last at most {WINDOW_DURATION_MAX}: choose another duration")
     } else {
         return Ok(());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use types::detection::{Alert, ResponseStep, Verdict};
-use types::{Action, Reason, Refusal, ResourceKind, RuleName, Time};
+use types::{Action, Reason, Refusal, ResourceKind, RuleName};
 
 use super::merging::{self, Change};
 use super::{responses, retention};
@@ -47,7 +47,7 @@ impl State {
     /// Returns whether reporting the alert would create or change a finding. The leader does not propose other alerts.
     #[must_use]
     pub fn is_new_alert(&self, alert: &Alert) -> bool {
-        match merging::plan(self, alert, Time::NEVER) {
+        match merging::plan(self, alert, self.now()) {
             Some(Change::Create(row)) => retention::make_room(self, &row).is_ok(),
             Some(Change::Update(..)) => true,
             None => false,
@@ -61,7 +61,7 @@ impl State {
 }
 
 fn report(ctx: &mut ApplyContext<'_>, alert: &Alert) -> HandlerResult {
-    match merging::plan(ctx.state, alert, ctx.leader_time) {
+    match merging::plan(ctx.state, alert, ctx.now) {
         Some(change) => store(ctx, change),
         // A conflict leaves no audit record.
         None => refuse(Reason::Conflict, "the alert adds nothing to the findings"),
@@ -91,7 +91,7 @@ fn resolve(ctx: &mut ApplyContext<'_>, id: FindingId, verdict: Verdict, comment:
         return refuse(Reason::InvalidArgument, format!("a comment can be at most {ALERT_TEXT_BYTES_MAX} bytes"));
     }
     // A correction keeps the time at which a person first acted.
-    let at = row.resolution.as_ref().map_or(ctx.leader_time, |old| old.at);
+    let at = row.resolution.as_ref().map_or(ctx.now, |old| old.at);
     let resolution = Resolution { verdict, comment: comment.to_owned(), actor: ctx.actor.clone(), at };
     if let Some(old) = row.resolution.replace(resolution) {
         ctx.audit_text("old_verdict", old.verdict.as_str());
@@ -138,5 +138,5 @@ fn audit(ctx: &mut ApplyContext<'_>, row: &Finding, change: &str) {
     ctx.audit_count("alerts", row.alert_count);
     ctx.audit_count("first_event_ms", row.first_event.0);
     ctx.audit_count("last_event_ms", row.last_event.0);
-    ctx.audit_count("created_ms", row.created.0);
+    ctx.audit_count("created_ms", row.created.wall.0);
 }

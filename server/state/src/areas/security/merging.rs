@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::detection::{Alert, Chart, Evidence, EvidenceSource, ItemTotal, SINGLE_ACT_RULES, Verdict, WindowKind};
-use types::{NamespaceName, Principal, Time, WindowName};
+use types::{Moment, NamespaceName, Principal, Time, WindowName};
 
 use crate::areas::checks::CLOCK_SLACK;
 use crate::limits::{
@@ -25,11 +25,12 @@ pub(super) enum Change {
     Update(FindingId, Finding),
 }
 
-/// Returns the change that an alert makes, if any. `now` affects only the times in the returned row.
-pub(super) fn plan(state: &State, alert: &Alert, now: Time) -> Option<Change> {
+/// Returns the change that an alert makes, if any.
+pub(super) fn plan(state: &State, alert: &Alert, now: Moment) -> Option<Change> {
     let mut alert = bounded(alert);
     let ids = state.indexes().findings.by_subject.get(&(alert.rule.clone(), alert.subject.clone()));
     let rows = ids.into_iter().flat_map(|ids| ids.iter().rev()).filter_map(|id| Some((*id, state.finding(*id)?)));
+    let rows = rows.filter(|(_, row)| !is_dated_ahead(row, now));
     // Credentials cost nothing to create, so a finding for each would let one identity fill its namespace's quota.
     let recent = rows.clone().filter(|(_, row)| alert.last_event.since(row.last_event) <= FINDING_QUIET_PERIOD);
     if !alert.credential.is_empty()
@@ -48,9 +49,14 @@ pub(super) fn plan(state: &State, alert: &Alert, now: Time) -> Option<Change> {
     })
 }
 
+/// Returns whether the clocks have been set back since the finding was written. New alerts would look like its repeats.
+fn is_dated_ahead(row: &Finding, now: Moment) -> bool {
+    row.created.wall.since(row.created.time(now)).max(row.last_event.since(now.wall)) > CLOCK_SLACK
+}
+
 /// Returns the change that an alert's events make to the findings of its rule, subject and credential.
-fn plan_evidence(state: &State, alert: &Alert, newest_first: &[(FindingId, &Finding)], now: Time) -> Option<Change> {
-    let drill = drill_of(state, alert);
+fn plan_evidence(state: &State, alert: &Alert, newest_first: &[(FindingId, &Finding)], now: Moment) -> Option<Change> {
+    let drill = drill_of(state, alert, now);
     let mut current = None;
     let mut is_latest = true;
     for &(id, row) in newest_first {
@@ -61,13 +67,16 @@ fn plan_evidence(state: &State, alert: &Alert, newest_first: &[(FindingId, &Find
             }
             continue;
         }
-        let (is_closed, end) = end_of(state, id, row);
+        let (is_closed, end) = end_of(state, id, row, now);
         if alert.last_event <= end {
             if is_closed || !is_latest {
                 return None;
             }
             current = Some((id, row));
-        } else if is_latest && !SINGLE_ACT_RULES.contains(&alert.rule.as_str()) && repeats_false_positive(row, alert) {
+        } else if is_latest
+            && !SINGLE_ACT_RULES.contains(&alert.rule.as_str())
+            && repeats_false_positive(row, alert, now)
+        {
             return None;
         }
         is_latest = false;
@@ -80,7 +89,7 @@ fn plan_evidence(state: &State, alert: &Alert, newest_first: &[(FindingId, &Find
 
 /// Returns the change that a newly failing compliance check makes. It updates the check's open finding, so that a
 /// flapping check has only one, and otherwise creates a finding. Neither windows nor earlier verdicts mute it.
-pub(super) fn plan_failure(state: &State, alert: &Alert, now: Time) -> Change {
+pub(super) fn plan_failure(state: &State, alert: &Alert, now: Moment) -> Change {
     let new = create(state, &bounded(alert), None, now);
     let ids = state.indexes().findings.by_subject.get(&(new.rule.clone(), new.subject.clone()));
     match ids.and_then(|ids| ids.iter().next_back()).and_then(|id| Some((*id, state.finding(*id)?))) {
@@ -141,21 +150,23 @@ fn truncate(text: &str, max: usize) -> String {
 }
 
 /// Returns the drill that covers the alert. If several do, it is the one that started last.
-fn drill_of(state: &State, alert: &Alert) -> Option<WindowName> {
-    let drills = state.windows().filter(|(_, row)| row.value.kind == WindowKind::Drill && row.value.covers(alert));
+fn drill_of(state: &State, alert: &Alert, now: Moment) -> Option<WindowName> {
+    let drills = state.windows().filter(|(_, row)| row.value.kind == WindowKind::Drill && row.at(now).covers(alert));
     drills.max_by_key(|(_, row)| row.value.start).map(|(name, _)| name.clone())
 }
 
 /// Returns whether a finding is closed to further alerts, and the latest event time that it covers.
-fn end_of(state: &State, id: FindingId, row: &Finding) -> (bool, Time) {
-    let mut closed = row.resolution.as_ref().map(|resolution| resolution.at);
+fn end_of(state: &State, id: FindingId, row: &Finding, now: Moment) -> (bool, Time) {
+    let mut closed = row.resolution.as_ref().map(|resolution| resolution.at.time(now));
     // Traffic takes nothing from a key, and its bursts come in series, so those of a whole day are one finding.
     let is_about_calls = row.sources.keys().any(|source| source.agent().is_none());
     let mut end = row.last_event.after(if is_about_calls { FINDING_QUIET_PERIOD } else { INCIDENT_QUIET_PERIOD });
     match state.response(id) {
-        Some(Response { state: ResponseState::Expired { at }, .. }) => closed = Some(closed.unwrap_or(*at).min(*at)),
+        Some(Response { state: ResponseState::Expired { at }, .. }) => {
+            closed = Some(closed.unwrap_or(Time::NEVER).min(at.time(now)));
+        }
         // A finding has only one response, so an undo would otherwise exempt its subject for as long as it alerts.
-        Some(Response { state: ResponseState::Undone { .. }, expires, .. }) => end = end.min(*expires),
+        Some(Response { state: ResponseState::Undone { .. }, expires, .. }) => end = end.min(expires.time(now)),
         _ => {}
     }
     // A node whose clock is ahead can report an event that is later than the resolution.
@@ -163,10 +174,11 @@ fn end_of(state: &State, id: FindingId, row: &Finding) -> (bool, Time) {
 }
 
 /// Returns whether a person has just resolved the same alert as benign. The subject's own verdict mutes nothing.
-fn repeats_false_positive(row: &Finding, alert: &Alert) -> bool {
+fn repeats_false_positive(row: &Finding, alert: &Alert, now: Moment) -> bool {
     let is_recent = row.resolution.as_ref().is_some_and(|resolution| {
         let is_own = resolution.actor.to_string().eq_ignore_ascii_case(&row.subject);
-        !is_own && resolution.verdict == Verdict::Benign && alert.last_event <= resolution.at.after(BENIGN_QUIET_PERIOD)
+        let quiet_until = resolution.at.time(now).after(BENIGN_QUIET_PERIOD);
+        !is_own && resolution.verdict == Verdict::Benign && alert.last_event <= quiet_until
     });
     let is_same = alert.severity <= row.severity && row.sources.contains_key(&alert.source);
     let peak = |chart: &Option<Chart>| chart.as_ref()?.values.iter().max().copied();
@@ -174,7 +186,7 @@ fn repeats_false_positive(row: &Finding, alert: &Alert) -> bool {
     is_recent && is_same && peaks.is_none_or(|(old, new)| new <= old.saturating_mul(BENIGN_VOLUME_FACTOR))
 }
 
-fn create(state: &State, alert: &Alert, drill: Option<WindowName>, now: Time) -> Finding {
+fn create(state: &State, alert: &Alert, drill: Option<WindowName>, now: Moment) -> Finding {
     let last_event = plausible(alert.last_event, now);
     let mut row = Finding {
         rule: alert.rule.clone(),
@@ -203,8 +215,8 @@ fn create(state: &State, alert: &Alert, drill: Option<WindowName>, now: Time) ->
 }
 
 /// Limits an event's time, so that one record from a node with a wrong clock does not mask all later alerts.
-fn plausible(event: Time, now: Time) -> Time {
-    event.min(now.after(CLOCK_SLACK))
+fn plausible(event: Time, now: Moment) -> Time {
+    event.min(now.wall.after(CLOCK_SLACK))
 }
 
 fn namespace_of(state: &State, subject: &str) -> Option<NamespaceName> {
@@ -214,7 +226,7 @@ fn namespace_of(state: &State, subject: &str) -> Option<NamespaceName> {
 }
 
 /// Returns the finding with the alert merged into it, or `None` if the alert is a repeat.
-fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
+fn merge(old: &Finding, alert: &Alert, now: Moment) -> Option<Finding> {
     let previous = old.sources.get(&alert.source);
     let is_node = alert.source == EvidenceSource::Node;
     let steps = match previous {

@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::credential::CredentialType;
 use types::detection::{EvidenceSource, ResponseStep};
-use types::{AgentName, NamespaceName, OperatorName, PathPrefixes, Principal, Revision, Time, TokenId, TrustDomain};
+use types::{
+    AgentName, LaterDeadline, Moment, NamespaceName, OperatorName, PathPrefixes, Principal, Revision, Time, TokenId,
+    TrustDomain,
+};
 
 use crate::limits::{RESPONSE_EVIDENCE_AGE_MAX, REVOCATIONS_BEFORE_QUARANTINE};
 use crate::model::{Finding, FindingId, Response, ResponseState, SecuritySettings, TokenOrigin};
@@ -17,7 +20,7 @@ pub(super) struct Planner<'a> {
     state: &'a State,
     identities: &'a dyn Identities,
     settings: SecuritySettings,
-    now: Time,
+    now: Moment,
     occupancy: OnceCell<Occupancy>,
     canary_occupancy: OnceCell<Occupancy>,
 }
@@ -26,10 +29,10 @@ pub(super) struct Planner<'a> {
 pub(super) trait Identities {
     fn is_own_trust_domain(&self, name: &TrustDomain) -> bool;
     fn prefixes(&self) -> &PathPrefixes;
-    fn is_enrolled(&self, agent: &AgentName, now: Time) -> bool;
+    fn is_enrolled(&self, agent: &AgentName, now: Moment) -> bool;
     fn is_break_glass_admin(&self, name: &OperatorName) -> bool;
     /// Whether the subject may be an admin, while no break-glass admin can act from `now` until `until`.
-    fn may_be_last_admin(&self, subject: &Principal, now: Time, until: Time) -> bool;
+    fn may_be_last_admin(&self, subject: &Principal, now: Moment, until: Moment) -> bool;
 }
 
 /// The steps of a response, and where they apply.
@@ -56,12 +59,12 @@ struct Occupancy {
 }
 
 impl<'a> Planner<'a> {
-    pub(super) fn new(state: &'a State, now: Time) -> Self {
+    pub(super) fn new(state: &'a State, now: Moment) -> Self {
         Self::with_identities(state, state, now)
     }
 
     /// Like [`Self::new`], but reads only the responses and the settings from `state`.
-    pub(super) fn with_identities(state: &'a State, identities: &'a dyn Identities, now: Time) -> Self {
+    pub(super) fn with_identities(state: &'a State, identities: &'a dyn Identities, now: Moment) -> Self {
         let settings = state.security_settings();
         Self { state, identities, settings, now, occupancy: OnceCell::new(), canary_occupancy: OnceCell::new() }
     }
@@ -77,7 +80,7 @@ impl<'a> Planner<'a> {
         }
         let old = self.state.response(id);
         let running = match old {
-            Some(row) if row.is_active() && self.now < row.expires => Some(row),
+            Some(row) if row.is_active() && !row.expires.has_passed(self.now) => Some(row),
             Some(Response { state: ResponseState::Skipped { .. }, .. }) | None => None,
             Some(_) => return None,
         };
@@ -86,7 +89,7 @@ impl<'a> Planner<'a> {
         if justified.is_empty() {
             return None;
         }
-        let expires = running.map_or(self.now.after(self.settings.response_duration), |row| row.expires);
+        let expires = running.map_or(self.now.at_least(self.settings.response_duration), |row| row.expires);
         let allowed =
             self.check_subject(&subject, expires).and_then(|()| self.within_caps(finding, &subject, justified.clone()));
         // The safeguards apply only to steps against the identity, so its credential is revoked in any case.
@@ -166,7 +169,7 @@ impl<'a> Planner<'a> {
     /// Returns whether an event is recent enough for a response. A time far in the future is from a wrong clock, and
     /// does not count.
     fn is_recent(&self, event: Time) -> bool {
-        self.now.since(event).max(event.since(self.now)) <= RESPONSE_EVIDENCE_AGE_MAX
+        self.now.wall.since(event).max(event.since(self.now.wall)) <= RESPONSE_EVIDENCE_AGE_MAX
     }
 
     /// Returns what the recent evidence justifies. A step applies everywhere if the nodes justify it, or two agents
@@ -203,7 +206,8 @@ impl<'a> Planner<'a> {
     }
 
     /// Checks that the subject may be contained until `expires`. The error is the safeguard, as a sentence.
-    fn check_subject(&self, subject: &Principal, expires: Time) -> Result<(), String> {
+    fn check_subject(&self, subject: &Principal, expires: LaterDeadline) -> Result<(), String> {
+        let until = self.now.after(expires.time(self.now).since(self.now.wall));
         let identities = self.identities;
         let reason = match subject {
             Principal::Workload(id) if !identities.is_own_trust_domain(id.trust_domain()) => {
@@ -215,7 +219,7 @@ impl<'a> Planner<'a> {
             Principal::Operator(name) if identities.is_break_glass_admin(name) => {
                 "Break-glass admins are never contained."
             }
-            Principal::Operator(_) | Principal::User(_) if identities.may_be_last_admin(subject, self.now, expires) => {
+            Principal::Operator(_) | Principal::User(_) if identities.may_be_last_admin(subject, self.now, until) => {
                 "It may be the last admin: no break-glass admin could undo the response until it expires."
             }
             Principal::Workload(_) | Principal::Operator(_) | Principal::User(_) => return Ok(()),
@@ -296,7 +300,7 @@ impl Identities for State {
         self.path_prefixes()
     }
 
-    fn is_enrolled(&self, agent: &AgentName, now: Time) -> bool {
+    fn is_enrolled(&self, agent: &AgentName, now: Moment) -> bool {
         self.check_credential(&Principal::Agent(agent.clone()), now).is_ok()
     }
 
@@ -304,7 +308,7 @@ impl Identities for State {
         self.is_admin(name)
     }
 
-    fn may_be_last_admin(&self, subject: &Principal, now: Time, until: Time) -> bool {
+    fn may_be_last_admin(&self, subject: &Principal, now: Moment, until: Moment) -> bool {
         let mut admins = self.active_admins(until).map(|name| Principal::Operator(name.clone()));
         // Any user may be an admin through a groups claim, which the state does not show.
         (matches!(subject, Principal::User(_)) || self.has_admin_role(subject))

@@ -4,7 +4,7 @@
 
 use types::credential::CredentialType;
 use types::detection::ResponseStep;
-use types::{Action, Reason, Refusal, ResourceKind, Time, TokenId};
+use types::{Action, Moment, Reason, Refusal, ResourceKind, TokenId};
 
 use super::response_plan::Planner;
 use crate::areas::access::access_tokens;
@@ -68,25 +68,20 @@ impl State {
         ids.filter_map(|id| Some((*id, self.response(*id)?)))
     }
 
-    /// Returns the `Expire` and `Start` commands that are due at the leader's time `now`. Reads all findings. Applying
+    /// Returns the `Expire` and `Start` commands that are due at `now`. Reads all findings. Applying
     /// one command can change the others, for example by filling the cap.
     #[must_use]
-    pub fn responses_due(&self, now: Time) -> Vec<ResponseCommand> {
+    pub fn responses_due(&self, now: Moment) -> Vec<ResponseCommand> {
         let planner = Planner::new(self, now);
-        let expired = self.active_responses().filter(|(_, row)| self.has_response_expired(row, now));
+        let expired = self.active_responses().filter(|(_, row)| row.expires.has_passed(now));
         let started = self.finding_table().iter().filter(|(id, finding)| planner.next(**id, finding).is_some());
         let expired = expired.map(|(id, _)| ResponseCommand::Expire(id));
         expired.chain(started.map(|(id, _)| ResponseCommand::Start(*id))).collect()
     }
 
-    /// A clock jump does not end a response early, because a reset could not start it again.
-    fn has_response_expired(&self, row: &Response, now: Time) -> bool {
-        row.expires.after(self.time().since(self.earliest_time_for(row.created))) <= now
-    }
-
-    /// Whether `Start` would change the response to a finding at the leader's time `now`.
+    /// Whether `Start` would change the response to a finding at `now`.
     #[must_use]
-    pub fn needs_response(&self, id: FindingId, now: Time) -> bool {
+    pub fn needs_response(&self, id: FindingId, now: Moment) -> bool {
         self.finding(id).is_some_and(|finding| Planner::new(self, now).next(id, finding).is_some())
     }
 
@@ -107,7 +102,7 @@ impl State {
 
 fn start(ctx: &mut ApplyContext<'_>, id: FindingId) -> Result<Response, Refusal> {
     let finding = ctx.state.finding_table().get(&id).ok_or_else(|| Refusal::not_found(ResourceKind::Finding, &id))?;
-    let Some(row) = Planner::new(ctx.state, ctx.leader_time).next(id, finding) else {
+    let Some(row) = Planner::new(ctx.state, ctx.now).next(id, finding) else {
         return refuse(Reason::NotDue, "the finding needs no new or wider response");
     };
     let row = Response { revision: ctx.revision, ..row };
@@ -134,15 +129,15 @@ fn confirm(ctx: &mut ApplyContext<'_>, id: FindingId) -> Result<Response, Refusa
     let Some(row) = active_row(ctx.state, id).filter(|row| row.effective.is_none()) else {
         return refuse(Reason::NotDue, "the response is not waiting for confirmation");
     };
-    let row = Response { effective: Some(ctx.leader_time.max(row.created)), ..row };
+    let row = Response { effective: Some(ctx.now.wall), ..row };
     ctx.state.put_response(id, row.clone());
     Ok(row)
 }
 
 fn expire(ctx: &mut ApplyContext<'_>, id: FindingId) -> Result<Response, Refusal> {
-    let at = ctx.leader_time;
+    let at = ctx.now;
     match active_row(ctx.state, id) {
-        Some(row) if ctx.state.has_response_expired(&row, at) => Ok(end(ctx, id, row, ResponseState::Expired { at })),
+        Some(row) if row.expires.has_passed(at) => Ok(end(ctx, id, row, ResponseState::Expired { at })),
         _ => refuse(Reason::NotDue, "the response is not due to expire"),
     }
 }
@@ -157,7 +152,7 @@ fn undo(ctx: &mut ApplyContext<'_>, id: FindingId, reason: &str) -> Result<Respo
         let message = format!("`responses/{id}` is not in effect: its state is `{}`", row.state.as_str());
         return refuse(Reason::PreconditionFailed, message);
     }
-    let state = ResponseState::Undone { at: ctx.leader_time, actor: ctx.actor.clone(), reason: reason.to_owned() };
+    let state = ResponseState::Undone { at: ctx.now.wall, actor: ctx.actor.clone(), reason: reason.to_owned() };
     Ok(end(ctx, id, row, state))
 }
 
@@ -179,7 +174,7 @@ fn audit_response(ctx: &mut ApplyContext<'_>, id: FindingId, row: &Response) {
     ctx.audit_text("subject", &row.subject.to_string());
     ctx.audit_text("steps", &row.steps.iter().map(|step| step.as_str()).collect::<Vec<_>>().join(" "));
     ctx.audit_text("state", row.state.as_str());
-    ctx.audit_text("expires", &row.expires.to_rfc3339());
+    ctx.audit_text("expires", &row.expires.time(ctx.now).to_rfc3339());
     if let Some(agents) = &row.agents {
         let proxies = row.proxies.iter().map(|(agent, namespace)| format!("{agent}/namespaces/{namespace}"));
         ctx.audit_text("agents", &agents.iter().map(ToString::to_string).chain(proxies).collect::<Vec<_>>().join(" "));

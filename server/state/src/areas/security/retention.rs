@@ -53,14 +53,14 @@ pub(super) fn make_room(state: &State, new: &Finding) -> Result<Option<FindingId
     let needs_response =
         new.sources.get(&EvidenceSource::Node).is_some_and(|it| state.is_enforced(&new.rule, &it.steps));
     let keeps_revocation = |id| {
-        let response = state.response(id).filter(|row| new.last_event.since(row.created) < SVID_TTL_MAX);
+        let response = state.response(id).filter(|row| !row.created.at_least(SVID_TTL_MAX).has_passed(new.created));
         response.is_some_and(|row| row.revoked_credential().is_some())
     };
     let is_protected = |id, row: &Finding| {
         own.is_some()
             && !needs_response
             && (keeps_revocation(id) || (row.resolution.is_none() && row.severity >= new.severity))
-            && new.last_event.since(row.created) < EVICTION_GRACE
+            && new.created.running.since(row.created.running) < EVICTION_GRACE
     };
     let evicted = groups.into_iter().find_map(|ids| {
         let rows = ids.iter().filter_map(|id| Some((*id, state.finding(*id)?)));
@@ -108,7 +108,8 @@ fn old_findings(state: &State) -> impl Iterator<Item = FindingId> {
     state
         .findings()
         .filter(move |(id, row)| {
-            state.time_since(row.created.max(row.last_event)) > FINDING_RETENTION && !has_active_response(state, **id)
+            let last_event = row.created.after(row.last_event.since(row.created.wall));
+            last_event.at_least(FINDING_RETENTION).has_passed(state.now()) && !has_active_response(state, **id)
         })
         .map(|(id, _)| *id)
 }
@@ -119,7 +120,7 @@ fn old_windows(state: &State) -> impl Iterator<Item = &WindowName> {
             WindowKind::Maintenance => REPLAY_GRACE,
             WindowKind::Drill => DRILL_RETENTION,
         };
-        (state.earliest_time_for(row.updated).since(row.value.end) > retention).then_some(name)
+        row.end().then_at_least(retention).has_passed(state.now()).then_some(name)
     })
 }
 
@@ -132,6 +133,6 @@ fn old_canaries(state: &State) -> impl Iterator<Item = &(NamespaceName, KeyName)
             Some(NamespaceLifecycle::Destroyed { at, .. }) => Some(at),
             _ => key.destroyed,
         };
-        destroyed.is_some_and(|at| state.time_since(at) > REPLAY_GRACE)
+        destroyed.is_some_and(|at| at.at_least(REPLAY_GRACE).has_passed(state.now()))
     })
 }

@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 
 use types::detection::{Alert, Window};
-use types::{AgentName, NodeId, OperatorName, PathPrefixes, Principal, Revision, Time, TrustDomain, WindowName};
+use types::{
+    AgentName, Moment, NodeId, OperatorName, PathPrefixes, Principal, Revision, Time, TrustDomain, WindowName,
+};
 
 use super::merging::{self, Change};
 use super::response_plan::{Identities, Planner};
@@ -22,7 +24,8 @@ use crate::store::State;
 pub struct ResponseSimulator {
     state: State,
     cluster: SimulatedCluster,
-    now: Time,
+    /// Its wall time and running time are equal.
+    now: Moment,
     /// The findings whose evidence may still be recent enough for a response.
     recent: BTreeSet<FindingId>,
 }
@@ -46,7 +49,7 @@ impl ResponseSimulator {
     pub fn new(cluster: SimulatedCluster) -> Self {
         let mut state = State::default();
         state.put_security_settings(authored(cluster.settings.clone()));
-        Self { state, cluster, now: Time::EPOCH, recent: BTreeSet::new() }
+        Self { state, cluster, now: Moment::default(), recent: BTreeSet::new() }
     }
 
     /// Creates or replaces a window. Only drills matter, because the detector drops the alerts of planned work.
@@ -73,20 +76,22 @@ impl ResponseSimulator {
 
     /// Ends the responses that expire up to `now`, and starts those that waited for room. An earlier time is ignored.
     pub fn advance(&mut self, now: Time) {
-        while let Some(at) = self.state.active_responses().map(|(_, row)| row.expires).filter(|at| *at <= now).min() {
+        let date = |(_, row): (FindingId, &Response)| row.expires.time(row.created);
+        while let Some(at) = self.state.active_responses().map(date).filter(|at| *at <= now).min() {
+            let at = Moment::start(at);
             self.now = at;
-            let expired = self.state.active_responses().filter(|(_, row)| row.expires == at);
+            let expired = self.state.active_responses().filter(|(_, row)| row.expires.has_passed(at));
             let expired: Vec<(FindingId, Response)> = expired.map(|(id, row)| (id, row.clone())).collect();
             for (id, row) in expired {
                 self.state.put_response(id, Response { state: ResponseState::Expired { at }, ..row });
             }
-            let is_recent = |row: &Finding| at.since(row.last_event) <= RESPONSE_EVIDENCE_AGE_MAX;
+            let is_recent = |row: &Finding| at.wall.since(row.last_event) <= RESPONSE_EVIDENCE_AGE_MAX;
             self.recent.retain(|id| self.state.finding(*id).is_some_and(is_recent));
             for id in self.recent.clone() {
                 self.respond(id);
             }
         }
-        self.now = self.now.max(now);
+        self.now = Moment::start(self.now.wall.max(now));
     }
 
     /// Returns all findings with their responses, oldest first.
@@ -117,7 +122,7 @@ impl Identities for SimulatedCluster {
         &self.path_prefixes
     }
 
-    fn is_enrolled(&self, _agent: &AgentName, _now: Time) -> bool {
+    fn is_enrolled(&self, _agent: &AgentName, _now: Moment) -> bool {
         true
     }
 
@@ -125,12 +130,12 @@ impl Identities for SimulatedCluster {
         self.break_glass_admins.contains(name)
     }
 
-    fn may_be_last_admin(&self, _subject: &Principal, _now: Time, _until: Time) -> bool {
+    fn may_be_last_admin(&self, _subject: &Principal, _now: Moment, _until: Moment) -> bool {
         false
     }
 }
 
 /// Returns a row whose author is never read.
 fn authored<T>(value: T) -> Authored<T> {
-    Authored { value, actor: Principal::Node(NodeId(1)), updated: Time::EPOCH, revision: Revision::NONE }
+    Authored { value, actor: Principal::Node(NodeId(1)), updated: Moment::default(), revision: Revision::NONE }
 }

@@ -1,7 +1,7 @@
 //! The idempotency table: a retry with the same request ID gets the same result and makes no second change (AIP-155;
 //! `docs/spec/state.md` §4). Records are ordered by the log, and a request ID is accepted whatever time it contains.
 
-use types::{Millis, Principal, Reason, Refusal, RequestId, Time};
+use types::{Millis, Principal, Reason, Refusal, RequestId, RunningTime};
 
 use crate::limits::{IDEMPOTENCY_RETENTION, REQUEST_IDS_MAX};
 use crate::model::{Horizon, IdempotencyKey, IdempotencyRecord, Proposal, Reply};
@@ -9,7 +9,7 @@ use crate::store::State;
 
 /// Maximum number of expired records, and of expired horizons, that one entry prunes.
 const PRUNED_PER_ENTRY: usize = 8;
-/// An evicted ID that is further ahead of cluster time came from a wrong clock, and raises a separate horizon.
+/// An evicted ID that is further ahead of wall time came from a wrong clock, and raises a separate horizon.
 const EVICTED_LEAD_MAX: Millis = Millis::from_secs(60);
 /// That horizon applies only to IDs that are further ahead than this, so it never refuses those of a correct clock.
 const CORRECT_LEAD_MAX: Millis = Millis::from_secs(30);
@@ -56,7 +56,7 @@ pub(crate) fn lookup(state: &State, proposal: &Proposal) -> Lookup {
 /// Stores the result of a request. Records older than a day are pruned. If the table is full, the oldest record of the
 /// busiest principal of the tenant with the most records is evicted, so that one busy principal cannot break another's
 /// retries. An evicted ID is refused for a day, instead of being executed twice. If it is from a clock that is ahead,
-/// it is refused only until cluster time nears it.
+/// it is refused only until wall time nears it.
 pub(crate) fn store(state: &mut State, proposal: &Proposal, outcome: &Result<Reply, Refusal>, index: u64) {
     let Some(IdempotencyKey { id, body_hash }) = proposal.request else { return };
     // A failed join changed nothing, so repeating it is harmless. Storing it would let unauthenticated clients fill the
@@ -70,28 +70,12 @@ pub(crate) fn store(state: &mut State, proposal: &Proposal, outcome: &Result<Rep
     let awaits_protection = outcome.is_ok()
         && proposal.durability() == crate::Durability::Required
         && !state.is_protected(types::Revision(index));
-    let stored = Some(state.time());
+    let stored = Some(state.now().running);
     state.put_idempotency_record(
         (id, proposal.actor.clone()),
         IdempotencyRecord { body_hash, outcome: outcome.clone(), index, fenced, awaits_protection, stored },
     );
     evict_down_to(state, REQUEST_IDS_MAX);
-}
-
-/// Dates the records and horizons that are later than cluster time by that time. Call it after time has moved backward.
-pub(crate) fn rewind(state: &mut State) {
-    let now = state.time();
-    let records = state.idempotency_table().iter().filter(|(_, record)| record.stored > Some(now));
-    let records: Vec<_> = records.map(|(key, record)| (key.clone(), record.clone())).collect();
-    for (key, record) in records {
-        state.put_idempotency_record(key, IdempotencyRecord { stored: Some(now), ..record });
-    }
-    let horizons = state.horizon_table().iter().filter(|(_, horizon)| horizon.evicted > now);
-    let horizons: Vec<_> = horizons.map(|(key, horizon)| (key.clone(), horizon.id)).collect();
-    horizons.iter().for_each(|(key, _)| state.remove_horizon(key));
-    for ((principal, _), id) in horizons {
-        raise_horizon(state, principal, id);
-    }
 }
 
 /// Whether the preconditions failed. That result is not final: the leader or the caller may retry with the same ID.
@@ -120,20 +104,25 @@ fn evict_down_to(state: &mut State, capacity: usize) {
 }
 
 fn raise_horizon(state: &mut State, principal: Principal, id: RequestId) {
-    let evicted = state.time();
-    let key = (principal, id.time() > evicted.after(EVICTED_LEAD_MAX));
+    let key = (principal, is_ahead(state, id));
     let id = horizon(state, &key).map_or(id, |horizon| horizon.max(id));
-    state.put_horizon(key, Horizon { id, evicted });
+    state.put_horizon(key, Horizon { id, evicted: state.now().running });
 }
 
-/// Returns the ID of a horizon that has not expired.
+/// Returns the ID of a horizon that has not expired. An ordinary horizon that is ahead was raised while all clocks were
+/// wrong. It does not count, because it would refuse every ID of a correct clock.
 fn horizon(state: &State, key: &(Principal, bool)) -> Option<RequestId> {
-    state.horizon_table().get(key).filter(|horizon| !has_expired(state, horizon.evicted)).map(|horizon| horizon.id)
+    let horizon = state.horizon_table().get(key).filter(|horizon| !has_expired(state, horizon.evicted))?;
+    Some(horizon.id).filter(|id| key.1 || !is_ahead(state, *id))
+}
+
+fn is_ahead(state: &State, id: RequestId) -> bool {
+    id.time() > state.time().after(EVICTED_LEAD_MAX)
 }
 
 /// Whether a record or horizon from the time `since` is no longer needed.
-fn has_expired(state: &State, since: Time) -> bool {
-    state.time_since(since) >= IDEMPOTENCY_RETENTION
+fn has_expired(state: &State, since: RunningTime) -> bool {
+    state.now().running.since(since) >= IDEMPOTENCY_RETENTION
 }
 
 /// Prunes a few expired records and horizons. An entry adds at most one of each, so they are pruned faster than they

@@ -5,6 +5,7 @@ use types::{AgentName, NodeId, Principal};
 
 use super::*;
 use crate::model::{Command, OperatorCommand};
+use types::{Moment, Time};
 
 /// The capacity in tests of which record is evicted. Filling the real table takes seconds.
 const SMALL_CAPACITY: u32 = 200;
@@ -21,6 +22,7 @@ fn proposal(actor: &Principal, id: RequestId) -> Proposal {
     Proposal {
         actor: actor.clone(),
         at: Time(0),
+        uptime: None,
         request: Some(IdempotencyKey { id, body_hash: [1; 32] }),
         preconditions: None,
         command: Command::Operator(OperatorCommand::Revoke {
@@ -114,12 +116,12 @@ fn records_and_horizons_last_a_day_whatever_time_the_id_has() {
     let start = Time::EPOCH.after(Millis::from_days(1_000));
     let old = id(7, 0);
     let ahead = id(2 * start.0, 0);
-    state.progress_mut().time = start;
+    state.progress_mut().time = Moment::start(start);
     store_success(&mut state, &node, ahead, 1);
     store_success(&mut state, &node, old, 2);
     raise_horizon(&mut state, node.clone(), id(8, 0));
     for (index, age, rows) in [(3, IDEMPOTENCY_RETENTION.0 - 1, (3, 1)), (4, IDEMPOTENCY_RETENTION.0, (2, 0))] {
-        state.progress_mut().time = start.after(Millis(age));
+        state.progress_mut().time = Moment::start(start).after(Millis(age));
         assert_eq!(is_expired(&state, &node, id(8, 0)), index == 3);
         store_success(&mut state, &node, id(9, index), index.into());
         assert_eq!((state.idempotency_table().len(), state.horizon_table().len()), rows);
@@ -128,18 +130,18 @@ fn records_and_horizons_last_a_day_whatever_time_the_id_has() {
 }
 
 #[test]
-fn horizon_from_before_a_time_reset_refuses_only_ids_from_the_future() {
+fn horizon_from_wrong_clocks_does_not_outlast_them() {
     let mut state = State::new();
     let node = Principal::Node(NodeId(1));
     let right = Time(1_000);
     let wrong = Time::EPOCH.after(Millis::from_days(366));
-    state.progress_mut().time = wrong;
+    state.progress_mut().time.wall = wrong;
     raise_horizon(&mut state, node.clone(), id(wrong.0, 0));
-    state.progress_mut().time = right;
-    rewind(&mut state);
-    assert!(is_expired(&state, &node, id(wrong.0, 0)) && !is_expired(&state, &node, id(right.0, 0)));
-    state.progress_mut().time = right.after(IDEMPOTENCY_RETENTION);
-    assert!(!is_expired(&state, &node, id(wrong.0, 0)));
+    assert!(is_expired(&state, &node, id(wrong.0, 0)));
+    state.progress_mut().time.wall = right;
+    assert!(!is_expired(&state, &node, id(right.0, 0)));
+    raise_horizon(&mut state, node.clone(), id(right.0, 0));
+    assert!(is_expired(&state, &node, id(right.0, 0)) && !is_expired(&state, &node, id(right.0, 1)));
 }
 
 #[test]

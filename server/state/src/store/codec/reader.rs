@@ -71,6 +71,16 @@ impl<'de> Reader<'de> {
         self.items(length)
     }
 
+    /// Starts to read a tuple. 0.2.0 stored one time where a moment or deadline now has several. Running time continues
+    /// from that release's time, so a single number stands for every element.
+    fn tuple(&mut self, length: usize) -> Result<Items<'_, 'de>, Error> {
+        if decode::read_int::<u64, _>(&mut { self.rest }).is_err() {
+            return self.sequence();
+        }
+        self.descend()?;
+        Ok(Items { reader: self, left: length, is_repeated: true })
+    }
+
     /// Starts to read a map.
     fn map(&mut self) -> Result<Items<'_, 'de>, Error> {
         let length = decode::read_map_len(&mut self.rest).map_err(|_| expected("a map"))?;
@@ -83,7 +93,7 @@ impl<'de> Reader<'de> {
             return Err(expected("more input"));
         }
         self.descend()?;
-        Ok(Items { reader: self, left: length as usize })
+        Ok(Items { reader: self, left: length as usize, is_repeated: false })
     }
 
     fn descend(&mut self) -> Result<(), Error> {
@@ -115,7 +125,6 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     forward!(deserialize_u64: deserialize_u16() deserialize_u32());
     forward!(deserialize_i64: deserialize_i8() deserialize_i16() deserialize_i32());
     forward!(deserialize_str: deserialize_char() deserialize_string());
-    forward!(deserialize_seq: deserialize_tuple(usize) deserialize_tuple_struct(&'static str, usize));
     forward!(deserialize_map: deserialize_struct(&'static str, &'static [&'static str]));
     forward!(deserialize_any: deserialize_f32() deserialize_f64() deserialize_bytes() deserialize_byte_buf());
     forward!(deserialize_any: deserialize_unit_struct(&'static str));
@@ -128,9 +137,26 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         Err(expected("a type that docs/spec/compatibility.md allows in stored data"))
     }
 
-    /// Serde calls this for the value of an unknown field.
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
-        Err(Error(Box::new(DecodeError::Lossy)))
+    /// Skips the value of an unknown field.
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let length = decode::MessageLen::len_of(self.rest).ok();
+        length.and_then(|length| self.rest.split_off(..length)).ok_or_else(|| expected("a value"))?;
+        visitor.visit_unit()
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
+        let result = visitor.visit_seq(self.tuple(length)?);
+        self.end_items();
+        result
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        length: usize,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.deserialize_tuple(length, visitor)
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -229,6 +255,8 @@ impl<'de> de::VariantAccess<'de> for &mut Reader<'de> {
 struct Items<'a, 'de> {
     reader: &'a mut Reader<'de>,
     left: usize,
+    /// Whether all elements are read from the same bytes.
+    is_repeated: bool,
 }
 
 impl<'de> de::SeqAccess<'de> for Items<'_, 'de> {
@@ -239,7 +267,12 @@ impl<'de> de::SeqAccess<'de> for Items<'_, 'de> {
             return Ok(None);
         }
         self.left -= 1;
-        Ok(Some(seed.deserialize(&mut *self.reader)?))
+        let start = self.reader.rest;
+        let element = seed.deserialize(&mut *self.reader)?;
+        if self.is_repeated && self.left > 0 {
+            self.reader.rest = start;
+        }
+        Ok(Some(element))
     }
 
     fn size_hint(&self) -> Option<usize> {

@@ -1,7 +1,7 @@
 //! Indexes of plaintext budgets and their counts.
 
 use imbl::{OrdMap, OrdSet};
-use types::{Binding, NamespaceName, Time};
+use types::{Binding, NamespaceName, RunningTime};
 
 use super::edit::{count, edit_set, set_item};
 use super::memory::{MemoryIndex, budget_period_bytes};
@@ -15,7 +15,7 @@ pub(crate) struct BudgetIndex {
     /// Number of role bindings with a budget in each namespace. `None` is the scope `cluster`.
     grants: OrdMap<Option<NamespaceName>, u64>,
     /// The periods, ordered by their end.
-    pub(crate) ends: OrdSet<(Time, BudgetAccount)>,
+    pub(crate) ends: OrdSet<(RunningTime, BudgetAccount)>,
     /// The accounts of the periods that each namespace pays for.
     pub(crate) accounts: OrdMap<NamespaceName, OrdSet<BudgetAccount>>,
     /// The memory of the periods.

@@ -3,7 +3,7 @@
 use ca::Serial;
 use ca::pki::RevocationReason;
 use imbl::{OrdMap, OrdSet};
-use types::{NamespaceName, Principal, SpkiHash, Time};
+use types::{NamespaceName, Principal, RunningTime, SpkiHash, Time};
 
 use super::edit::{edit_set, set_item, set_total};
 use crate::model::Certificate;
@@ -16,6 +16,8 @@ pub(crate) type ExpirySet = OrdSet<(Time, Serial)>;
 pub(crate) struct CertificateIndex {
     pub(crate) all: ExpirySet,
     pub(crate) by_namespace: OrdMap<NamespaceName, ExpirySet>,
+    /// The certificates of each namespace, ordered by the running time at which their lifetime is over.
+    pub(crate) by_running_expiry: OrdMap<NamespaceName, OrdSet<(RunningTime, Serial)>>,
     pub(crate) unrevoked_by_namespace: OrdMap<NamespaceName, ExpirySet>,
     pub(crate) by_issuer_key: OrdMap<SpkiHash, ExpirySet>,
     pub(crate) revoked_by_issuer_key: OrdMap<SpkiHash, ExpirySet>,
@@ -36,6 +38,8 @@ impl CertificateIndex {
         let change = |set: &mut ExpirySet| set_item(set, (row.not_after, serial), is_present);
         change(&mut self.all);
         edit_set(&mut self.by_namespace, &row.namespace, change);
+        let expiry = row.created.until(row.not_after).running();
+        edit_set(&mut self.by_running_expiry, &row.namespace, |set| set_item(set, (expiry, serial), is_present));
         edit_set(&mut self.by_issuer_key, &row.issuer_key, change);
         if row.revocation.is_some() {
             edit_set(&mut self.revoked_by_issuer_key, &row.issuer_key, change);

@@ -19,7 +19,7 @@ use imbl::{OrdMap, OrdSet};
 use kms::{ScheduledDestruction, UsageLevel, VersionUsage};
 use types::{
     AcmeOrderId, AgentName, AttestorName, Binding, EntryName, GroupName, KeyId, KeyName, LoginRoleName, Member, Millis,
-    NamespaceName, PathPrefixes, Principal, RequestId, Revision, Role, Scope, SpkiHash, Time, TokenId,
+    NamespaceName, PathPrefixes, Principal, RequestId, Revision, Role, RunningTime, Scope, SpkiHash, Time, TokenId,
 };
 
 use self::access_tokens::AccessTokenIndex;
@@ -71,16 +71,18 @@ indexes! {
     /// Enabled keys with a rotation schedule, ordered by due time. They are grouped by namespace so that closed
     /// namespaces can be skipped.
     rotations: OrdMap<NamespaceName, OrdSet<(Time, KeyName)>>,
+    /// The same keys, ordered by the running time at which they are due.
+    running_rotations: OrdMap<NamespaceName, OrdSet<(RunningTime, KeyName)>>,
     /// Keys that are due for a usage-based rotation, by namespace.
     usage_rotations: OrdMap<NamespaceName, OrdSet<KeyName>>,
     /// Keys whose primary version is near its usage limit, with the level.
     usage_levels: OrdMap<KeyId, UsageLevel>,
     /// Keys scheduled for destruction, ordered by due time.
-    key_destructions: OrdSet<(Time, KeyId)>,
+    key_destructions: OrdSet<(RunningTime, KeyId)>,
     /// Destroyed keys, oldest first.
-    destroyed_keys: OrdSet<(Time, KeyId)>,
+    destroyed_keys: OrdSet<(RunningTime, KeyId)>,
     /// Key versions scheduled for destruction, ordered by due time.
-    version_destructions: OrdSet<(Time, KeyId, u32)>,
+    version_destructions: OrdSet<(RunningTime, KeyId, u32)>,
     /// Key versions scheduled for destruction, ordered by key.
     version_destructions_by_key: OrdSet<(KeyId, u32)>,
     /// Key versions other than version 1 that are not destroyed. Most keys have only one version, and so take no space
@@ -89,7 +91,7 @@ indexes! {
     /// For each key or namespace, the log entries that destroyed any of its material or erased its data subjects.
     receipts: OrdSet<(KeyId, Revision)>,
     /// Namespaces scheduled for destruction, ordered by due time.
-    namespace_destructions: OrdSet<(Time, NamespaceName)>,
+    namespace_destructions: OrdSet<(RunningTime, NamespaceName)>,
     /// Key counts of each namespace that has keys.
     key_counts: OrdMap<NamespaceName, KeyCount>,
     /// Number of `later_versions` in each namespace.
@@ -115,7 +117,7 @@ indexes! {
     /// Findings by rule and subject, and by owner.
     findings: FindingIndex,
     /// Join tokens, ordered by expiry.
-    token_expiries: OrdSet<(Time, TokenId)>,
+    token_expiries: OrdSet<(RunningTime, TokenId)>,
     /// Logins and access tokens.
     access_tokens: AccessTokenIndex,
     /// Login roles by auth path, such as `approle`, and by role ID or JWT role name.
@@ -133,13 +135,15 @@ indexes! {
     /// Number of `namespace_bindings` whose role is not `deliverer`.
     binding_counts: OrdMap<NamespaceName, u64>,
     /// Role bindings that expire, ordered by expiry.
-    binding_expiries: OrdSet<(Time, Binding)>,
+    binding_expiries: OrdSet<(RunningTime, Binding)>,
     /// The groups that list each member.
     memberships: OrdMap<Member, OrdSet<GroupName>>,
     /// The agents that each attestor admitted, regardless of their status.
     admitted_agents: OrdMap<AttestorName, OrdSet<AgentName>>,
     /// Entries that expire, ordered by expiry.
     entry_expiries: OrdSet<(Time, NamespaceName, EntryName)>,
+    /// The same entries, ordered by the running time at which they expire.
+    entry_running_expiries: OrdSet<(RunningTime, NamespaceName, EntryName)>,
     /// Number of entries with each SVID TTL.
     svid_ttls: OrdMap<Millis, u64>,
     /// Idempotency records by principal, in log order.
@@ -147,7 +151,7 @@ indexes! {
     /// All idempotency records, in log order.
     request_order: OrdSet<(u64, (RequestId, Principal))>,
     /// Request ID horizons, ordered by their last eviction.
-    horizons: OrdSet<(Time, (Principal, bool))>,
+    horizons: OrdSet<(RunningTime, (Principal, bool))>,
     /// The active responses of each subject, with users in lowercase.
     active_responses: OrdMap<Principal, OrdSet<FindingId>>,
     /// The credentials that responses have revoked, each with those responses.
@@ -222,10 +226,10 @@ impl Indexes {
         for (key, is_present) in [(old, false), (Some(new), true)] {
             let Some(key) = key else { continue };
             if let Some(scheduled) = key.scheduled_destruction {
-                set_item(&mut self.key_destructions, (scheduled.due, key.id), is_present);
+                set_item(&mut self.key_destructions, (scheduled.due.running(), key.id), is_present);
             }
             if let Some(at) = key.destroyed {
-                set_item(&mut self.destroyed_keys, (at, key.id), is_present);
+                set_item(&mut self.destroyed_keys, (at.running, key.id), is_present);
             }
             let Some(object) = key.live_kmip_object() else { continue };
             for term in object.search_terms(namespace) {
@@ -235,10 +239,12 @@ impl Indexes {
         let was_due = old.and_then(kms::Key::next_rotation_time);
         let is_due = new.next_rotation_time();
         if was_due != is_due {
-            edit_set(&mut self.rotations, namespace, |set| {
-                was_due.map(|due| set.remove(&(due, name.clone())));
-                is_due.map(|due| set.insert((due, name.clone())));
-            });
+            for (due, is_present) in [(was_due, false), (is_due, true)] {
+                let Some(due) = due else { continue };
+                edit_set(&mut self.rotations, namespace, |set| set_item(set, (due.wall(), name.clone()), is_present));
+                let item = (due.running(), name.clone());
+                edit_set(&mut self.running_rotations, namespace, |set| set_item(set, item, is_present));
+            }
         }
         self.budgets.update_key(namespace, old, new);
         self.key_memory.replace(namespace, old.map_or(0, memory::key_bytes), memory::key_bytes(new));
@@ -296,11 +302,11 @@ impl Indexes {
             count(&mut self.version_counts, namespace, is_undestroyed);
         }
         if let Some(old) = old {
-            self.version_destructions.remove(&(old.due, key, number));
+            self.version_destructions.remove(&(old.due.running(), key, number));
             self.version_destructions_by_key.remove(&(key, number));
         }
         if let Some(new) = new {
-            self.version_destructions.insert((new.due, key, number));
+            self.version_destructions.insert((new.due.running(), key, number));
             self.version_destructions_by_key.insert((key, number));
         }
     }
@@ -309,7 +315,7 @@ impl Indexes {
     pub(crate) fn set_namespace(&mut self, name: &NamespaceName, row: &Namespace, is_present: bool) {
         self.dns_suffixes.set(name, row, is_present);
         if let NamespaceLifecycle::DestroyScheduled(scheduled) = row.lifecycle {
-            set_item(&mut self.namespace_destructions, (scheduled.due, name.clone()), is_present);
+            set_item(&mut self.namespace_destructions, (scheduled.due.running(), name.clone()), is_present);
         }
     }
 
@@ -323,7 +329,7 @@ impl Indexes {
     /// Adds or removes a role binding's row.
     pub(crate) fn set_binding(&mut self, binding: &Binding, row: &RoleGrant, is_present: bool) {
         if let Some(expires) = row.expires {
-            set_item(&mut self.binding_expiries, (expires, binding.clone()), is_present);
+            set_item(&mut self.binding_expiries, (expires.running(), binding.clone()), is_present);
         }
         if row.budget.is_some() {
             self.budgets.set_grant(binding, is_present);
@@ -340,7 +346,7 @@ impl Indexes {
 
     /// Adds or removes a join token's row.
     pub(crate) fn set_token(&mut self, id: &TokenId, row: &Token, is_present: bool) {
-        set_item(&mut self.token_expiries, (row.expires, *id), is_present);
+        set_item(&mut self.token_expiries, (row.expires.running(), *id), is_present);
     }
 
     /// Adds or removes an idempotency record.
@@ -402,8 +408,10 @@ impl Indexes {
         if siblings.is_empty() {
             self.entries_by_parent.remove(entry.parent());
         }
-        if let Some(expires) = entry.spec().expires {
-            set_item(&mut self.entry_expiries, (expires, namespace.clone(), name.clone()), is_present);
+        if let Some(expires) = entry.deadline() {
+            set_item(&mut self.entry_expiries, (expires.wall(), namespace.clone(), name.clone()), is_present);
+            let key = (expires.running(), namespace.clone(), name.clone());
+            set_item(&mut self.entry_running_expiries, key, is_present);
         }
         self.update_entry_bytes(namespace, entry, if is_present { u64::saturating_add } else { u64::saturating_sub });
         self.count_entry_id(namespace, entry, is_present);

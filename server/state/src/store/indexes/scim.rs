@@ -68,7 +68,7 @@ impl ScimIndex {
     }
 
     /// Adds or removes a row of signals.
-    pub(in crate::store) fn set_signals(&mut self, key: &Principal, _row: &Signals, is_present: bool) {
+    pub(in crate::store) fn set_signals(&mut self, key: &Principal, _row: &Signals<types::Moment>, is_present: bool) {
         count(&mut self.signal_counts, &provider_of(key).cloned(), is_present);
     }
 

@@ -8,11 +8,11 @@ use state::rows::QuarantineReason;
 use state::{
     ClusterCommand, Command, Entry, EntryBody, IdempotencyKey, JoinKind, JoinTokenCommand, NamespaceCommand,
     NamespaceSettings, NewCluster, NewGeneration, NodeCommand, NodeInfo, NodeReport, Outcome, Proposal, Reply,
-    RoleCommand, State, write_snapshot,
+    RoleCommand, State, Uptime, write_snapshot,
 };
 use types::{
     AgentName, Binding, ClusterId, Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal,
-    Reason, Refusal, RequestId, Role, Scope, SpkiHash, Time, TokenId, TrustDomain,
+    Reason, Refusal, RequestId, Role, RunningTime, Scope, SpkiHash, Time, TokenId, TrustDomain,
 };
 
 /// Time at which the test cluster is initialized.
@@ -65,17 +65,28 @@ impl Cluster {
         self.execute(RoleCommand::Grant(Binding { principal, role: Role::Deliverer, scope })).expect("granted");
     }
 
-    /// Makes every node report `clock`, which advances cluster time to it.
+    /// Lets the cluster run until wall time is `clock`. Every node then reports that clock.
     pub(crate) fn advance_to(&mut self, clock: Time) {
+        self.run_for(clock.since(self.state.time()));
+    }
+
+    /// Lets the cluster run for `duration`. Every node then reports the new time.
+    pub(crate) fn run_for(&mut self, duration: Millis) {
+        let start = self.state.now();
         let nodes: Vec<NodeId> = self.state.nodes().map(|(node, _)| node).collect();
-        // A single node keeps running, so that its time passes without a jump.
-        let steady = (nodes.len() == 1).then(|| state::SteadyTime {
-            time: clock,
-            epoch: self.state.time_epoch(),
-            is_lower_bound: false,
-        });
         for node in nodes {
-            self.send_report(NodeReport { steady, ..node_report(node, clock) }).reply.expect("report is accepted");
+            let report = NodeCommand::Report(node_report(node, start.wall.after(duration)));
+            let uptime = Some(uptime_at(start.running.after(duration)));
+            let proposal = Proposal { uptime, ..proposal(Principal::Node(node), report.into()) };
+            self.propose(proposal).reply.expect("report is accepted");
+        }
+    }
+
+    /// Makes every node report `clock`, without any running time. This is a wrong clock, or downtime.
+    pub(crate) fn set_clocks(&mut self, clock: Time) {
+        let nodes: Vec<NodeId> = self.state.nodes().map(|(node, _)| node).collect();
+        for node in nodes {
+            self.report(node, clock);
         }
     }
 
@@ -110,11 +121,18 @@ pub(crate) fn proposal(actor: Principal, command: Command) -> Proposal {
     Proposal {
         actor,
         at: INIT_TIME,
+        // Only `run_for` lets time pass.
+        uptime: Some(uptime_at(RunningTime(INIT_TIME.0))),
         request: None,
         preconditions: None,
         command,
         origin: state::RequestOrigin::default(),
     }
+}
+
+/// Returns the uptime of a leader that has run since `INIT_TIME`.
+fn uptime_at(running: RunningTime) -> Uptime {
+    Uptime { process: 1, elapsed: running.since(RunningTime(INIT_TIME.0)) }
 }
 
 pub(crate) fn request_id(at: Time, number: u16) -> RequestId {
@@ -193,7 +211,7 @@ pub(crate) fn node_info(spki: SpkiHash) -> NodeInfo {
 /// Returns a report with an empty audit log and the first node's API address.
 pub(crate) fn node_report(node: NodeId, clock: Time) -> NodeReport {
     NodeReport {
-        steady: None,
+        is_clock_unset: false,
         node,
         clock,
         audit_size: 0,
@@ -224,7 +242,6 @@ pub(crate) fn new_generation(
         quarantine,
         replayed_count: 0,
         audit_copies: Vec::new(),
-        trusted_clock: None,
         marker: None,
     }
 }

@@ -28,7 +28,7 @@ async fn only_an_expired_operator_learns_why_it_is_rejected() {
     .await;
     let (reason, text) = expect_refusal(expired.cluster().who_am_i(cluster::WhoAmIRequest {}).await);
     assert_eq!(reason, Reason::CredentialRejected);
-    for part in ["operator `expired` expired at 2", "cluster time is 2", "cluster reset-time", "operator recover"] {
+    for part in ["operator `expired` expired at 2", "operator recover"] {
         assert!(text.contains(part), "{text}");
     }
     let mut errors = Vec::new();

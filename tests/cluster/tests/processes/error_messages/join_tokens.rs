@@ -33,7 +33,7 @@ async fn used_expired_and_foreign_tokens_are_rejected() {
     };
     let expiring_token = create_expiring(async || root.cluster().create_join_token(request.clone()).await).await.token;
     let expires = JoinToken::parse(&expiring_token).expect("join token should parse").expires;
-    wait_until("cluster time to pass the token's expiry", async || {
+    wait_until("the cluster's time to pass the token's expiry", async || {
         let time = status(&root).await.and_then(|status| status.cluster_time);
         time.is_some_and(|time| Time(u64::try_from(time.seconds).expect("after 1970") * 1_000) > expires)
     })

@@ -77,7 +77,6 @@ impl<'a> Log<'a> {
             quarantine: None,
             replayed_count: 0,
             audit_copies: Vec::new(),
-            trusted_clock: None,
             marker: Some(GenerationMarker { writer, sequence, sha256, abandons_changes: false }),
         };
         let mut restored = state.clone();

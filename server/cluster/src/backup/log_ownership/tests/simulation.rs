@@ -405,7 +405,6 @@ impl<'a> World<'a> {
             quarantine: None,
             replayed_count: 0,
             audit_copies: Vec::new(),
-            trusted_clock: None,
             marker,
         };
         apply(&mut disk.state, Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into());

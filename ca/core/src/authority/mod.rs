@@ -5,7 +5,7 @@
 
 use crypto::sign::POINT_BYTES;
 use serde::{Deserialize, Serialize};
-use types::{LaterDeadline, Moment, NodeId, Reason, Refusal, SpkiHash, Time, TrustDomain, named_enum};
+use types::{LaterDeadline, Moment, NodeId, Reason, Refusal, RunningTime, SpkiHash, Time, TrustDomain, named_enum};
 
 use crate::limits::{AUTHORITY_DRAIN_PERIOD, AUTHORITY_LIFETIME, BUNDLE_ROOTS_MAX, SVID_BACKDATE};
 use crate::lint;
@@ -64,6 +64,10 @@ pub struct Authority {
     pub activated: Option<Moment>,
     /// When the authority stopped signing, by entering the `Draining` or `Tainted` state.
     pub deactivated: Option<Moment>,
+    /// When the authority was last known to sign ([`Self::mark_signing`]). Its dates do not show that after a step of the
+    /// clocks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_signed: Option<RunningTime>,
     /// The certificate's NotAfter.
     pub not_after: Time,
     /// The public key for JWT-SVIDs, as an uncompressed P-256 point. It is published, activated and retired together
@@ -113,6 +117,7 @@ impl Authority {
             published: None,
             activated: None,
             deactivated: None,
+            last_signed: None,
             not_after: info.not_after,
             published_sequence: 0,
             rotation_requested: None,
@@ -163,6 +168,13 @@ impl Authority {
         published.at_least(self.not_after.since(published.wall))
     }
 
+    /// Sets [`Self::last_signed`] if the authority signs at `now`. Call it before anything that may end that.
+    pub fn mark_signing(&mut self, now: Moment) {
+        if self.state_at(now.wall) == AuthorityState::Active {
+            self.last_signed = Some(now.running);
+        }
+    }
+
     /// Applies a state transition. `sequence` is the bundle's sequence number after the transition; `Publish` and
     /// `Taint` store it in the authority.
     ///
@@ -171,6 +183,7 @@ impl Authority {
     /// earlier Raft log entry already applied it.
     pub fn advance(&mut self, step: Step, now: Moment, sequence: u64) -> Result<(), Refusal> {
         use AuthorityState as S;
+        self.mark_signing(now);
         match (self.state, step) {
             (S::Generated, Step::Publish) => {
                 self.published = Some(now);

@@ -106,23 +106,26 @@ pub fn due_actions(now: Moment, authorities: &[Authority], context: RotationCont
 
 /// Returns the root that must leave a full bundle early, to make space for a voter that needs a new authority now.
 ///
-/// Wrong clocks and downtime fill the bundle with roots that are not valid. Restores fill it with draining ones, of
-/// which one that is valid or has valid SVIDs is displaced only if no authority can sign or be activated.
+/// Wrong clocks, downtime and restores fill the bundle. A root that is valid, or whose SVIDs may be valid by either wall
+/// time or running time, is displaced only if no authority can sign or be activated.
 ///
-/// The choice is the root that spent the least time signing SVIDs that are valid now, and then the fewest hours in
-/// service. Of equals, a voter's latest root goes first: the ones from before the clocks went wrong are needed again.
+/// The choice is then the root that spent the least time signing SVIDs that are valid now. Of equals, the one with the
+/// fewest hours in service goes first, and then a voter's latest: those are the likeliest to come from wrong clocks.
 fn root_to_displace(now: Moment, authorities: &[Authority], context: RotationContext<'_>) -> Option<SpkiHash> {
     let roots = || authorities.iter().filter(|authority| authority.is_in_bundle());
     let is_stalled = !roots().any(|root| is_usable(root, now.wall));
     let valid_svids = |root: &Authority| valid_signing_period(root, now.wall, context);
+    let signed_recently =
+        |root: &Authority| root.last_signed.is_some_and(|at| now.running.since(at) < context.svid_ttl_max);
+    let is_unused =
+        |root: &Authority| !root.is_valid(now.wall) && valid_svids(root).is_none() && !signed_recently(root);
     let importance = |root: &&Authority| {
-        let in_service = root.activated.map(|start| root.deactivated.unwrap_or(now).running.since(start.running));
+        let in_service = root.activated.zip(root.last_signed).map(|(start, end)| end.since(start.running));
         let hours = in_service.map_or(0, |period| period.0 / Millis::from_hours(1).0);
         let earlier = roots().filter(|a| a.node == root.node && a.published_sequence < root.published_sequence);
-        (valid_svids(root), hours, Reverse(earlier.count()))
+        (valid_svids(root), signed_recently(root), hours, Reverse(earlier.count()))
     };
-    let candidates = roots().filter(|root| is_stalled || (!root.is_valid(now.wall) && valid_svids(root).is_none()));
-    candidates.min_by_key(importance).map(|root| root.key)
+    roots().filter(|root| is_stalled || is_unused(root)).min_by_key(importance).map(|root| root.key)
 }
 
 /// Checks that an authority may start signing (invariant 8). `apply` repeats this check for every proposed activation.

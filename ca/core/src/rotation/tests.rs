@@ -33,6 +33,7 @@ fn generated_authority(node: u64, name: u8, generated: Moment) -> Authority {
         published_sequence: 0,
         rotation_requested: None,
         tainted_sequence: 0,
+        last_signed: None,
     }
 }
 
@@ -455,6 +456,7 @@ impl Model {
 
     /// Sets the clocks, and runs for three seconds, in which the agents can acknowledge a new root.
     fn set_clocks(&mut self, wall: Time) {
+        self.authorities.iter_mut().for_each(|authority| authority.mark_signing(self.now));
         self.now.wall = wall;
         for _ in 0..3 {
             self.tick(Millis::from_secs(1));

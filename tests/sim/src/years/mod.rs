@@ -11,7 +11,7 @@ mod faults;
 use ca::AuthorityState;
 use state::limits::SVID_TTL_DEFAULT;
 use state::{State, write_snapshot};
-use types::limits::CLOCK_SKEW_MAX;
+use types::limits::{BUNDLE_ROOTS_MAX, CLOCK_SKEW_MAX};
 use types::{Millis, NodeId};
 
 use self::clients::{Clients, daily_key_versions};
@@ -220,8 +220,12 @@ impl Scenario {
             |cluster: &Cluster| cluster.nodes.iter().all(|node| cluster.has_authority(node, AuthorityState::Active));
         self.step_in_service(duration)?;
         self.work(true)?;
-        // While one voter signs, another's new root must be in the bundle for the life of an SVID.
-        if !all_sign(&self.cluster) {
+        // While one voter signs, another's new root must be in the bundle for the life of an SVID. In a full bundle, it
+        // first waits as long for a place.
+        for _ in 0..2 {
+            if all_sign(&self.cluster) {
+                break;
+            }
             self.step_in_service(SVID_TTL_DEFAULT)?;
             self.work(true)?;
         }
@@ -268,12 +272,14 @@ impl Scenario {
         Ok(())
     }
 
-    /// Checks that SVIDs are signed, and that a ready voter that does not sign yet has published its next root.
+    /// Checks that SVIDs are signed, and that a ready voter that does not sign yet has published its next root
+    /// if the bundle has space.
     fn check_authorities(&self) -> CheckResult {
         let cluster = &self.cluster;
         let signs = |node: &Node| cluster.has_authority(node, AuthorityState::Active);
         ensure!(cluster.ready_nodes().any(signs), "no ready voter can sign");
-        for node in cluster.ready_nodes() {
+        let has_space = cluster.state.authorities().filter(|row| row.is_in_bundle()).count() < BUNDLE_ROOTS_MAX;
+        for node in cluster.ready_nodes().filter(|_| has_space) {
             let has_valid = signs(node) || cluster.has_authority(node, AuthorityState::Published);
             ensure!(has_valid, "{} has no authority that is valid", node.id);
         }

@@ -28,6 +28,10 @@ pub(crate) fn follow_majority(state: &mut State) {
     let wall = state.time();
     let ignored = wall.before(IGNORED_BEHIND_MAX)..=wall.after(IGNORED_AHEAD_MAX);
     if let Some(time) = majority_time(state).filter(|time| !ignored.contains(time)) {
+        for mut authority in state.authorities().cloned().collect::<Vec<_>>() {
+            authority.mark_signing(state.now());
+            state.put_authority(authority);
+        }
         state.progress_mut().time.wall = time;
     }
 }

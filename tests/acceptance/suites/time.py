@@ -348,10 +348,13 @@ class Scenario:
         step(f"{self.name}: {description}")
 
     def create_token(self, ttl, error=0):
-        """Creates a token while the cluster's time is wrong by `error`. If that is negative, the token ends early."""
+        """Creates a token while the cluster's time is wrong by `error`. If that is negative, the token ends early.
+
+        If it is positive, the token ends by running time. Skipped time does not count toward that.
+        """
         before = self.clocks.now()
         token = self.cluster.json("auth", "token", "create", "--ttl", f"{ttl}s")["token"]
-        self.tokens[token] = (before + ttl + min(error, 0), self.clocks.now() + ttl)
+        self.tokens[token] = (before + ttl + min(error, 0), self.clocks.now() + ttl + max(error, 0))
         return token
 
     def schedule_destruction(self, key, period=WAITING_PERIOD):
@@ -416,7 +419,9 @@ class Scenario:
             check_equal([row["node"] for row in rows], [str(node) for node in wrong])
             assert all("clock" in row["unhealthy_reason"] for row in rows), rows
 
-        check_in("NODE_NOT_READY", error_of(lambda: cluster.use_json_api(wrong[0], "--insecure")))
+        # In its first 10 seconds, a node that is not ready holds calls. It cannot tell a wrong clock from downtime yet.
+        refusal = lambda: error_of(lambda: cluster.use_json_api(wrong[0], "--insecure"))
+        eventually("a refusal", lambda: check_in("NODE_NOT_READY", refusal()))
         eventually("another leader", lambda: check_in(cluster.leader(), others))
         self.wait_for_time(others)
         cluster.use_every_api(others)
@@ -535,9 +540,11 @@ class Scenario:
         cluster.cli("audit", "verify")
 
         if days > 7:
+            cluster.use_every_api(cluster.nodes)
+            # Downtime retires no root, so the bundle may have been full. A root from the last day must still propagate.
+            self.clocks.skip(HOUR + MINUTE)
             count_new = lambda: len(cluster.active_authorities() - authorities)
             eventually("a new authority on each node", lambda: check_equal(count_new(), cluster.size))
-            cluster.use_every_api(cluster.nodes)
             self.check_lists()
             eventually("a backup", lambda: self.check_recent_backup(days))
             cluster.cli("backup", "drill", "--backup", cluster.backups, "--backup-key", cluster.backup_key)

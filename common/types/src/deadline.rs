@@ -65,6 +65,13 @@ impl Moment {
         Self { wall: self.wall.after(duration), running: self.running.after(duration) }
     }
 
+    /// Returns a moment at which an [`EarlierDeadline`] has passed only if it has passed for good. Use it where an expiry
+    /// would lift a restriction.
+    #[must_use]
+    pub const fn without_wall_time(self) -> Self {
+        Self { wall: Time::EPOCH, ..self }
+    }
+
     /// Returns the deadline that passes at most `period` after this moment.
     #[must_use]
     pub const fn at_most(self, period: Millis) -> EarlierDeadline {

@@ -111,7 +111,11 @@ impl Query<AccessFeature> for wire::ListGroupsRequest {
 /// Checks that only an admin changes a group of admins, because that grants or revokes the role.
 fn check_may_change(context: &MutationContext<'_>, name: &GroupName) -> Result<(), Refusal> {
     let group = Principal::Group(name.clone());
-    if context.state.has_admin_role(&group) { check_may_manage_admin(context, &group, false) } else { Ok(()) }
+    if context.state.may_be_admin(&group, &BTreeSet::new()) {
+        check_may_manage_admin(context, &group, false)
+    } else {
+        Ok(())
+    }
 }
 
 fn target(name: &GroupName) -> Target {

@@ -1,5 +1,7 @@
 //! `OperatorService`: manages operators. Its role bindings are in `roles.rs`.
 
+use std::collections::BTreeSet;
+
 use audit::Detail;
 use kernel::common::{clock, resource_name};
 use kernel::pipeline::authn::Caller;
@@ -159,7 +161,7 @@ impl Query<AccessFeature> for wire::ListOperatorsRequest {
 /// manage operators could take over an admin's name, or lock an admin out.
 fn check_may_change(context: &MutationContext<'_>, name: OperatorName) -> Result<OperatorName, Refusal> {
     let operator = Principal::Operator(name.clone());
-    if context.state.has_admin_role(&operator) {
+    if context.state.may_be_admin(&operator, &BTreeSet::new()) {
         check_may_manage_admin(context, &operator, context.state.is_admin(&name))?;
     }
     Ok(name)

@@ -535,6 +535,17 @@ fn size_of_pending_approvals_is_limited() {
 }
 
 #[test]
+fn clocks_that_expire_an_approver_do_not_skip_the_cooldown() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let suspend = || Command::Operator(OperatorCommand::Suspend { name: operator_name("alice") });
+    fixture.cluster.execute(suspend()).expect("the first suspension needs no approval");
+    fixture.cluster.run_for(Millis(OPERATOR_SUSPENSION.0 * 2));
+    let alice = fixture.cluster.state.operator(&operator_name("alice")).expect("exists");
+    fixture.cluster.set_clocks(alice.expires.wall());
+    assert_eq!(refusal_reason(fixture.cluster.execute(suspend())), Some(Reason::ApprovalRequired));
+}
+
+#[test]
 fn repeated_suspension_needs_approval_during_cooldown() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let alice = Principal::Operator(operator_name("alice"));

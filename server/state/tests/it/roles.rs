@@ -170,6 +170,22 @@ fn wrong_clocks_neither_delete_a_binding_nor_extend_it() {
 }
 
 #[test]
+fn clocks_that_are_ahead_lift_no_restriction_of_an_admin() {
+    let mut cluster = Cluster::initialized();
+    let ttl = Millis::from_hours(8);
+    cluster.execute(create_group("oncall", &[])).expect("created");
+    let grant = binding("groups/oncall admin cluster");
+    cluster.execute(RoleCommand::GrantUntil(grant.clone(), INIT_TIME.after(ttl))).expect("granted");
+    let answers = |cluster: &Cluster| {
+        (cluster.state.has_admin_role(&grant.principal), cluster.state.may_be_admin(&grant.principal, &BTreeSet::new()))
+    };
+    cluster.set_clocks(INIT_TIME.after(ttl));
+    assert_eq!(answers(&cluster), (false, true));
+    cluster.run_for(ttl);
+    assert_eq!(answers(&cluster), (false, false));
+}
+
+#[test]
 fn members_get_only_the_roles_that_they_can_hold() {
     let mut cluster = Cluster::initialized();
     enroll(&mut cluster, "alice", 20);

@@ -36,9 +36,8 @@ pub(crate) fn describe(command: &AccessTokenCommand) -> Description<'_> {
             match token.kind() {
                 AccessTokenKind::Login => create(Action::Login),
                 // A token has the access of its creator, so only an admin's token needs approval.
-                AccessTokenKind::Created => create(Action::CreateAccessToken).exempt_if(move |ctx| {
-                    !ctx.state.holds_admin(ctx.actor, &token.authentication.external_groups, ctx.state.now())
-                }),
+                AccessTokenKind::Created => create(Action::CreateAccessToken)
+                    .exempt_if(move |ctx| !ctx.state.may_be_admin(ctx.actor, &token.authentication.external_groups)),
                 AccessTokenKind::Scim => create(Action::CreateScimToken),
                 AccessTokenKind::RoleLogin => create(Action::LoginWithRole),
                 AccessTokenKind::SecretId | AccessTokenKind::FixedToken | AccessTokenKind::Certificate => {

@@ -234,7 +234,11 @@ fn can_become_approver(ctx: &ApprovalContext<'_>, name: &OperatorName, spki: Spk
 /// Whether one admin may suspend the operator. A cooldown keeps it from locking out an approver with repeated
 /// suspensions, and a suspended admin can only suspend approvers.
 fn is_emergency_suspension(ctx: &ApprovalContext<'_>, name: &OperatorName) -> bool {
-    if !ctx.is_approver(name) {
+    // Clocks that are ahead must not make an approver look expired.
+    let operator = Principal::Operator(name.clone());
+    let is_unexpired = ctx.state.check_credential(&operator, ctx.state.now().without_wall_time()).is_ok();
+    let may_approve = ctx.is_approver(name) || (ctx.state.is_admin(name) && is_unexpired);
+    if !may_approve {
         return ctx.state.suspension_end(ctx.actor, ctx.state.now()).is_none();
     }
     let last_end = ctx.state.operator(name).and_then(|row| row.suspended_until);

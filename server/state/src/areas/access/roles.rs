@@ -89,6 +89,13 @@ impl State {
         self.active_bindings(principal, &groups, now).iter().any(|binding| binding.role == Role::Admin)
     }
 
+    /// Like [`Self::holds_admin`], but counts a grant that has expired only by wall time. Use it for the restrictions on
+    /// admins, which clocks that are ahead must not lift.
+    #[must_use]
+    pub fn may_be_admin(&self, principal: &Principal, external_groups: &BTreeSet<String>) -> bool {
+        self.holds_admin(principal, external_groups, self.now().without_wall_time())
+    }
+
     /// Like [`Self::holds_admin`] at the state's time, without the groups that only a user's credential names.
     #[must_use]
     pub fn has_admin_role(&self, principal: &Principal) -> bool {

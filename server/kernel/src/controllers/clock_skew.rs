@@ -1,6 +1,8 @@
-//! Reports this node's clock skew.
+//! Reports this node's clock skew, and steps of the cluster's wall time.
 
 use std::time::{Duration, Instant};
+
+use types::Moment;
 
 use crate::limits::CLOCK_SKEW_WARNING;
 use crate::node::Node;
@@ -15,11 +17,20 @@ const WARNING_DELAY: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub struct ClockSkewCheck {
     next_warning: Option<Instant>,
+    last_seen: Option<Moment>,
 }
 
 impl ClockSkewCheck {
     /// Updates the metric, and logs an error once a minute while the skew is too large.
     pub fn reconcile(&mut self, node: &Node, unsealed: &UnsealedNode) {
+        let now = unsealed.state().now();
+        // An empty state has no time.
+        if let Some(last) = self.last_seen.replace(now).filter(|last| *last != Moment::default()) {
+            let from = last.wall.after(now.running.since(last.running));
+            if !from.agrees_with(now.wall) {
+                tracing::warn!(%from, to = %now.wall, "the cluster's time has jumped: it was down, or its clocks were set");
+            }
+        }
         let skew_ms = unsealed.clock_skew_ms();
         node.metrics.set_clock_skew(skew_ms);
         if skew_ms.unsigned_abs() <= CLOCK_SKEW_WARNING.0 {

@@ -205,7 +205,7 @@ impl State {
 
     /// Returns the audit event for a result. There is none:
     ///
-    /// - for a node's accepted reports about its own audit log, and an agent's report of an unchanged posture;
+    /// - for a node's accepted report, unless it makes wall time jump, and an agent's report of an unchanged posture;
     /// - for accepted leases and pruning of plaintext budgets, because each call that uses one has its own record;
     /// - for accepted archive, delivery and backup log progress, and for pruning that changed nothing;
     /// - for failed preconditions, because the request is authorized and proposed again;
@@ -213,18 +213,17 @@ impl State {
     fn audit_event(&self, proposal: &Proposal, description: &Description<'_>, result: &CommandResult) -> Option<Event> {
         let is_periodic_report = matches!(
             proposal.command,
-            Command::Node(NodeCommand::Report(_))
-                | Command::Usage(
-                    UsageCommand::Count { .. }
-                        | UsageCommand::LeaseBudget { .. }
-                        | UsageCommand::ReturnBudget(..)
-                        | UsageCommand::PruneBudgets
-                )
-                | Command::Posture(PostureCommand::Refresh { .. })
+            Command::Usage(
+                UsageCommand::Count { .. }
+                    | UsageCommand::LeaseBudget { .. }
+                    | UsageCommand::ReturnBudget(..)
+                    | UsageCommand::PruneBudgets
+            ) | Command::Posture(PostureCommand::Refresh { .. })
                 | Command::Protection(_)
         );
-        let is_audit_progress = matches!(proposal.command, Command::Audit(_)) && result.detail == Detail::new();
-        if ((is_periodic_report || is_audit_progress) && result.reply.is_ok())
+        let is_progress = matches!(proposal.command, Command::Audit(_) | Command::Node(NodeCommand::Report(_)))
+            && result.detail == Detail::new();
+        if ((is_periodic_report || is_progress) && result.reply.is_ok())
             || idempotency::is_conflict(&result.reply)
             || !self.is_initialized()
         {

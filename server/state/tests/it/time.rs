@@ -72,6 +72,15 @@ fn wall_time_follows_a_majority_in_either_direction() {
 }
 
 #[test]
+fn only_a_report_that_makes_time_jump_is_audited() {
+    let mut cluster = Cluster::initialized();
+    for (seconds, is_audited) in [(20, false), (7_200, true), (7_201, false), (0, true)] {
+        let outcome = cluster.send_report(node_report(NodeId(1), INIT_TIME.after(Millis::from_secs(seconds))));
+        assert_eq!(outcome.record.is_some(), is_audited, "{seconds} s");
+    }
+}
+
+#[test]
 fn unset_clocks_have_no_vote() {
     let mut cluster = three_node_cluster();
     for node in [1, 2] {

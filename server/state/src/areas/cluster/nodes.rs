@@ -204,6 +204,9 @@ pub(crate) fn report(ctx: &mut ApplyContext<'_>, report: &NodeReport) -> Handler
     };
     ctx.state.put_report(*node, committed.clone());
     clock::follow_majority(ctx.state);
+    if !ctx.state.time().agrees_with(ctx.now.wall) {
+        ctx.audit_text_change("time", &ctx.now.wall.to_rfc3339(), &ctx.state.time().to_rfc3339());
+    }
     // After a stop, the first reports of a majority are the ones that bring wall time up to date.
     ctx.state.put_report(*node, Report { at: ctx.state.now(), ..committed });
     audit_logs::note_size(ctx, LogName::Node(*node));

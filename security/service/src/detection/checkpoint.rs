@@ -15,7 +15,7 @@ use kernel::node::unsealed::UnsealedNode;
 use parking_lot::Mutex;
 use proto::member::v1::{FetchDetectorCheckpointRequest, FetchDetectorCheckpointResponse};
 use state::State;
-use types::{ClusterId, Millis, NodeId, Refusal, Time};
+use types::{ClusterId, Millis, Moment, NodeId, Refusal, RunningTime, Time};
 
 /// The file's name in the data directory.
 pub(crate) const FILE: &str = "detector.checkpoint";
@@ -25,9 +25,11 @@ const TEMPORARY_FILE: &str = "detector.checkpoint.tmp";
 const PREVIOUS_FILE: &str = "detector.checkpoint.previous";
 /// A larger difference of time is a step. What was learned that far in the future would hide new events.
 pub(crate) const STEP_MIN: Millis = Millis::from_hours(2);
+/// That file is kept for this much running time, so that further steps of wrong clocks do not replace it.
+const PREVIOUS_RETENTION: Millis = Millis::from_days(1);
 const MAGIC: &[u8; 8] = b"CHDETCK2";
-/// The magic, cluster ID, generation, log index, time, payload length, payload CRC and header CRC.
-const HEADER_BYTES: u64 = 8 + 16 + 8 + 8 + 8 + 8 + 4 + 4;
+/// The magic, cluster ID, generation, log index, two times, payload length, payload CRC and header CRC.
+const HEADER_BYTES: u64 = 8 + 16 + 8 + 8 + 16 + 8 + 4 + 4;
 /// Maximum size of the payload, before and after compression.
 const PAYLOAD_BYTES_MAX: u64 = 1 << 30;
 /// Maximum size of one peer response.
@@ -55,7 +57,7 @@ pub(crate) struct Header {
     /// The last Raft entry that the writer had applied. It tells which of two checkpoints is newer.
     pub(crate) index: u64,
     /// The latest time that the detector has run at.
-    pub(crate) latest: Time,
+    pub(crate) latest: Moment,
     length: u64,
     crc: u32,
 }
@@ -72,12 +74,16 @@ impl Header {
         let (cluster, rest) = file.strip_prefix(MAGIC)?.split_first_chunk::<16>()?;
         let (generation, rest) = rest.split_first_chunk::<8>()?;
         let (index, rest) = rest.split_first_chunk::<8>()?;
-        let (latest, rest) = rest.split_first_chunk::<8>()?;
+        let (wall, rest) = rest.split_first_chunk::<8>()?;
+        let (running, rest) = rest.split_first_chunk::<8>()?;
         let (length, rest) = rest.split_first_chunk::<8>()?;
         let header = Self {
             origin: Origin { cluster: ClusterId(*cluster), generation: u64::from_be_bytes(*generation) },
             index: u64::from_be_bytes(*index),
-            latest: Time(u64::from_be_bytes(*latest)),
+            latest: Moment {
+                wall: Time(u64::from_be_bytes(*wall)),
+                running: RunningTime(u64::from_be_bytes(*running)),
+            },
             length: u64::from_be_bytes(*length),
             crc: u32::from_be_bytes(*rest.first_chunk::<4>()?),
         };
@@ -87,9 +93,8 @@ impl Header {
     fn to_bytes(self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.extend(self.origin.cluster.0);
-        bytes.extend(
-            [self.origin.generation, self.index, self.latest.0, self.length].into_iter().flat_map(u64::to_be_bytes),
-        );
+        let numbers = [self.origin.generation, self.index, self.latest.wall.0, self.latest.running.0, self.length];
+        bytes.extend(numbers.into_iter().flat_map(u64::to_be_bytes));
         bytes.extend(self.crc.to_be_bytes());
         let crc = crc32fast::hash(&bytes);
         bytes.extend(crc.to_be_bytes());
@@ -98,7 +103,7 @@ impl Header {
 }
 
 /// Compresses a payload and adds the header.
-pub(crate) fn encode(origin: Origin, index: u64, latest: Time, payload: &[u8]) -> io::Result<Vec<u8>> {
+pub(crate) fn encode(origin: Origin, index: u64, latest: Moment, payload: &[u8]) -> io::Result<Vec<u8>> {
     let compressed = zstd::encode_all(payload, COMPRESSION_LEVEL)?;
     let header = Header { origin, index, latest, length: compressed.len() as u64, crc: crc32fast::hash(&compressed) };
     Ok([header.to_bytes(), compressed].concat())
@@ -122,9 +127,10 @@ pub(crate) fn write(dir: &DataDir, file: &[u8]) -> io::Result<()> {
         let _ = fs::remove_file(&temporary);
     }
     written?;
-    let old = read_blocking(&dir.join(FILE), 0, HEADER_BYTES)?;
-    if let Some((old, new)) = Header::parse(&old).zip(Header::parse(file))
-        && old.latest.0.abs_diff(new.latest.0) > STEP_MIN.0
+    let time_of = |name| Header::parse(&read_blocking(&dir.join(name), 0, HEADER_BYTES).ok()?).map(|own| own.latest);
+    if let Some((old, new)) = time_of(FILE).zip(Header::parse(file))
+        && old.wall.0.abs_diff(new.latest.wall.0) > STEP_MIN.0
+        && time_of(PREVIOUS_FILE).is_none_or(|previous| old.running.since(previous.running) >= PREVIOUS_RETENTION)
     {
         fs::rename(dir.join(FILE), dir.join(PREVIOUS_FILE))?;
     }
@@ -222,7 +228,7 @@ mod tests {
 
     #[test]
     fn damaged_and_foreign_files_are_rejected() {
-        let file = encode(ORIGIN, 7, Time(9), b"baselines").expect("encodes");
+        let file = encode(ORIGIN, 7, Moment::default(), b"baselines").expect("encodes");
         assert_eq!(decode(ORIGIN, &file).expect("decodes"), b"baselines");
         assert!(decode(Origin { generation: 2, ..ORIGIN }, &file).is_err());
         assert!(decode(Origin { cluster: ClusterId([2; 16]), ..ORIGIN }, &file).is_err());
@@ -238,11 +244,20 @@ mod tests {
     fn last_file_from_before_a_step_is_kept() {
         let temporary = tempfile::tempdir().expect("creates a temporary directory");
         let dir = DataDir::open(&temporary.path().join("data")).expect("opens");
-        let at = |hour: u64| Time::EPOCH.after(Millis::from_hours(hour));
-        for (hour, kept) in [(10, None), (11, None), (900, Some(11)), (901, Some(11)), (12, Some(901))] {
-            write(&dir, &encode(ORIGIN, 7, at(hour), b"baselines").expect("encodes")).expect("writes");
+        let hours = |count: u64| Millis::from_hours(count).0;
+        // The columns are wall time, running time, and the wall time of the file that is kept.
+        for (wall, running, kept) in [
+            (10, 1, None),
+            (11, 2, None),
+            (900, 2, Some(11)),
+            (990, 2, Some(11)),
+            (12, 30, Some(11)),
+            (50, 30, Some(12)),
+        ] {
+            let latest = Moment { wall: Time(hours(wall)), running: RunningTime(hours(running)) };
+            write(&dir, &encode(ORIGIN, 7, latest, b"baselines").expect("encodes")).expect("writes");
             let previous = Header::parse(&read_previous(&dir).expect("reads"));
-            assert_eq!(previous.map(|header| header.latest), kept.map(at), "hour {hour}");
+            assert_eq!(previous.map(|header| header.latest.wall.0), kept.map(hours), "hour {wall}");
         }
     }
 
@@ -252,7 +267,7 @@ mod tests {
         let dir = Arc::new(DataDir::open(&temporary.path().join("data")).expect("opens"));
         assert!(read(&dir).await.expect("reads").is_empty());
         for index in [7, 8] {
-            write(&dir, &encode(ORIGIN, index, Time(9), b"baselines").expect("encodes")).expect("writes");
+            write(&dir, &encode(ORIGIN, index, Moment::default(), b"baselines").expect("encodes")).expect("writes");
             assert_eq!(local_header(&dir).await.map(|header| header.index), Some(index));
         }
         write(&dir, &vec![0; CHUNK_BYTES as usize + 5]).expect("writes");

@@ -12,7 +12,7 @@ use kernel::node::unsealed::UnsealedNode;
 use serde::{Deserialize, Serialize};
 use state::State;
 use types::detection::Alert;
-use types::{NodeId, Time};
+use types::{Moment, NodeId, Time};
 
 use super::engine::Worker;
 use crate::detection::checkpoint;
@@ -51,15 +51,15 @@ pub(super) async fn save(
     position: Position,
 ) -> io::Result<usize> {
     unsealed.check_disk_space().map_err(|refusal| io::Error::other(refusal.message))?;
-    let (origin, index) = {
+    let (origin, index, latest) = {
         let state = unsealed.state();
-        (Origin::new(unsealed.cluster, &state), state.index())
+        (Origin::new(unsealed.cluster, &state), state.index(), Moment { wall: position.latest, ..state.now() })
     };
     let encoded = worker.run(move |engine| -> io::Result<Vec<u8>> {
         let mut payload = serde_json::to_vec(&position)?;
         payload.push(b'\n');
         payload.extend(engine.detector.save().map_err(io::Error::other)?);
-        checkpoint::encode(origin, index, position.latest, &payload)
+        checkpoint::encode(origin, index, latest, &payload)
     });
     let file = encoded.await??;
     let size = file.len();
@@ -120,7 +120,7 @@ pub(super) async fn restore_previous(
     let dir = Arc::clone(&node.data_dir);
     let file = tokio::task::spawn_blocking(move || checkpoint::read_previous(&dir)).await.ok()?.ok()?;
     let unless_future = |time: Time| (time.since(now) <= STEP_MIN).then_some(time);
-    if unless_future(Header::parse(&file)?.latest) <= unless_future(latest) {
+    if unless_future(Header::parse(&file)?.latest.wall) <= unless_future(latest) {
         return None;
     }
     load(worker, origin, Ok(file)).await.ok().map(|position| position.latest)

@@ -41,6 +41,12 @@ pub enum DataDirError {
         /// The directory path.
         path: PathBuf,
     },
+    /// Release 0.2.0 wrote the directory.
+    #[error("the data directory `{}` is from Chancery 0.2.0, which cannot be upgraded in place: start 0.2.0 again, make a backup, and restore it with this version into an empty directory; nothing was changed", path.display())]
+    OldRelease {
+        /// The directory path.
+        path: PathBuf,
+    },
     /// Another process holds the lock.
     #[error("the data directory `{}` is in use by another process", path.display())]
     InUse {

@@ -17,6 +17,8 @@ pub(crate) const MEMBERS_FILE: &str = "members.json";
 pub(crate) const REMOVED_FILE: &str = "removed.json";
 /// The file that says why a node has halted.
 pub const HALTED_FILE: &str = "halted.json";
+/// The version of [`NODE_FILE`]. Release 0.2.0 wrote version 1, and a Raft log that this build cannot apply.
+const MEMBERSHIP_VERSION: u32 = 2;
 
 /// The contents of `node.json`: this node's ID and cluster. Written once, when the node initializes or joins a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,24 +68,22 @@ impl Membership {
     /// Creates the record for `node` in `cluster`.
     #[must_use]
     pub fn new(cluster: ClusterId, node: NodeId, trust_domain: TrustDomain) -> Self {
-        Self { version: 1, cluster: cluster.to_hex(), node: node.0, trust_domain, seal: None }
+        Self { version: MEMBERSHIP_VERSION, cluster: cluster.to_hex(), node: node.0, trust_domain, seal: None }
     }
 
     /// Reads `node.json`. Returns `None` if the node does not belong to a cluster yet.
     ///
     /// # Errors
-    /// Fails if the file is unreadable or damaged.
+    /// Fails if the file is unreadable or damaged, or if 0.2.0 wrote it.
     pub fn read(dir: &DataDir) -> Result<Option<Self>, DataDirError> {
         let parsed: Option<Self> = dir.read_json(NODE_FILE)?;
-        if let Some(membership) = &parsed
-            && (membership.version != 1 || ClusterId::from_hex(&membership.cluster).is_none())
-        {
-            let path = dir.join(NODE_FILE);
-            return Err(transport::private_file::FileError::damaged(
-                &path,
-                "its version is not 1, or its cluster ID is invalid",
-            )
-            .into());
+        let Some(membership) = &parsed else { return Ok(None) };
+        if membership.version == 1 {
+            return Err(DataDirError::OldRelease { path: dir.path().to_owned() });
+        }
+        if membership.version != MEMBERSHIP_VERSION || ClusterId::from_hex(&membership.cluster).is_none() {
+            let problem = "its version is unknown, or its cluster ID is invalid";
+            return Err(transport::private_file::FileError::damaged(&dir.join(NODE_FILE), problem).into());
         }
         Ok(parsed)
     }

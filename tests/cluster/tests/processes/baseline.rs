@@ -120,6 +120,15 @@ async fn backups_restore_and_released_data_directories_open() {
     }
 }
 
+#[test]
+fn data_directory_of_0_2_0_is_refused_with_advice() {
+    let mut baseline = Baseline::copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../baseline/release-0.2.0"));
+    std::fs::rename(baseline.dir.path().join("data"), baseline.node.dir()).expect("renames");
+    baseline.node.start(&[]);
+    let error = baseline.node.expect_startup_error();
+    assert!(error.contains("cannot be upgraded in place"), "{error}");
+}
+
 async fn check_data_directory(mut baseline: Baseline) {
     std::fs::rename(baseline.dir.path().join("data"), baseline.node.dir()).expect("renames");
     baseline.start().await;

@@ -95,7 +95,7 @@ pub(super) const SEGMENT_BODY: Target = Target::new("server-segment-body", segme
 
 /// The `seal.json`, `node.json` and `members.json` files.
 pub(super) const DATA_DIR_FILES: Target = Target::new("server-data-dir", data_dir_files, || {
-    let node = br#"{"version":1,"cluster":"01010101010101010101010101010101","node":1,"trust_domain":"example.org"}"#;
+    let node = br#"{"version":2,"cluster":"01010101010101010101010101010101","node":1,"trust_domain":"example.org"}"#;
     let members =
         format!(r#"{{"members":{{"1":{{"address":"127.0.0.1:7444","spki":"{}","voter":true}}}}}}"#, "07".repeat(32));
     let seals = entry::write_seal_records(data_dir()).into_iter().map(|seal| [&[0][..], &seal].concat());

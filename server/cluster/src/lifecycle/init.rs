@@ -42,6 +42,11 @@ pub(crate) async fn init_cluster(node: &Arc<Node>, mut request: InitRequest) -> 
         return Err(Refusal::new(Reason::AlreadyInitialized, "this node already belongs to a cluster"));
     }
     check_never_used(node)?;
+    // The first admin would expire as soon as the clock is set.
+    if clock::is_unset(clock::wall()) {
+        let message = format!("the node's clock shows {}: synchronize it with NTP, and try again", clock::wall());
+        return Err(Refusal::new(Reason::PreconditionFailed, message));
+    }
     let InitRequest { trust_domain, operator_name, operator_spki, seal_shares, seal_threshold, .. } = request;
     if let (true, Some(path)) = (passphrase.is_empty(), &node.config.passphrase_file) {
         passphrase = seal::read_passphrase(path)?;

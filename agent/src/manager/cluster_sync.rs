@@ -45,7 +45,7 @@ pub(crate) async fn watch_cluster<U: Upstream>(
                 cache.iter().for_each(|cache| cache.invalidate());
                 drop(events.send(ClusterEvent::Refused).await);
             }
-            Err(UpstreamError::EnrollmentExpired(now)) => drop(events.send(ClusterEvent::Time(now)).await),
+            Err(UpstreamError::EnrollmentExpired(now)) => drop(events.send(ClusterEvent::Expired(now)).await),
             _ => {}
         }
         backoff.wait().await;

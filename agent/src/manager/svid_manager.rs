@@ -42,8 +42,8 @@ pub(crate) enum ClusterEvent {
     Snapshot(Snapshot),
     /// The cluster no longer recognizes this agent, or has banned it.
     Refused,
-    /// The cluster has sent its time with a refusal that wrong clocks can cause.
-    Time(Time),
+    /// The agent's enrollment has expired by this time of the cluster, which may be wrong.
+    Expired(Time),
 }
 
 /// The result of one issuance task.
@@ -67,6 +67,8 @@ pub(crate) struct SvidManager<U> {
     cached: Option<CachedState>,
     /// Whether the current snapshot comes from the cache and not from the cluster.
     is_serving_cache: bool,
+    /// Whether the cluster has refused the agent as expired since the last snapshot. No SVID can be renewed then.
+    is_expired: bool,
     snapshot: Option<Arc<Snapshot>>,
     slots: BTreeMap<Workload, SvidSlot>,
     /// The memory of each namespace's slots. SVIDs count only if several namespaces share the agent.
@@ -91,6 +93,7 @@ impl<U: Upstream> SvidManager<U> {
             publish_pending: false,
             cached,
             is_serving_cache: false,
+            is_expired: false,
             snapshot: None,
             slots: BTreeMap::new(),
             namespace_bytes: BTreeMap::new(),
@@ -107,11 +110,13 @@ impl<U: Upstream> SvidManager<U> {
             tokio::select! {
                 event = self.events.recv() => match event {
                     Some(ClusterEvent::Snapshot(snapshot)) => {
+                        self.is_expired = false;
                         self.is_serving_cache = false;
                         self.apply_snapshot(snapshot);
                     }
                     Some(ClusterEvent::Refused) => self.discard_cached_state(),
-                    Some(ClusterEvent::Time(time)) => {
+                    Some(ClusterEvent::Expired(time)) => {
+                        self.is_expired = true;
                         let cached = self.cached.iter().map(|cached| &cached.snapshot);
                         cached.chain(self.snapshot.as_deref()).for_each(|snapshot| snapshot.clock().set(time));
                     }
@@ -339,7 +344,7 @@ impl<U: Upstream> SvidManager<U> {
         let withheld = withheld.collect();
         let overdue =
             self.slots.iter().filter(|(_, slot)| slot.is_overdue(clocks.cluster)).map(|(workload, _)| workload);
-        let is_renewal_overdue = overdue.clone().any(|workload| workload.profile.is_none());
+        let is_renewal_overdue = self.is_expired || overdue.clone().any(|workload| workload.profile.is_none());
         let overdue_certificates = overdue.filter(|workload| workload.profile.is_some()).count();
         let full = self.namespace_bytes.iter().filter(|(_, bytes)| **bytes >= SHARED_AGENT_SVID_BYTES_MAX);
         let full_namespaces: BTreeSet<String> = full.map(|(namespace, _)| namespace.clone()).collect();

@@ -107,7 +107,9 @@ fn health_result(condition: agent::HealthStatus) -> Result<&'static str, Failure
         agent::HealthStatus::Healthy => {
             return Ok("the agent is serving workloads and renewing their certificates on time");
         }
-        agent::HealthStatus::RenewalOverdue => "the agent is serving workloads, but a certificate renewal is overdue",
+        agent::HealthStatus::RenewalOverdue => {
+            "a certificate renewal is overdue: the cluster is unreachable, cannot sign, or finds this agent expired"
+        }
         agent::HealthStatus::KubeletUnavailable => {
             "the agent cannot list pods from the kubelet, so new pods get no identity"
         }

@@ -106,9 +106,7 @@ class WrongClocks:
         test.step("correct the clocks")
         test.clocks.set_errors(dict.fromkeys(processes, 0))
         test.check_recovers()
-        # To the detector, skipped time is a second step.
-        if not self.lasts:
-            test.check_baselines_are_kept()
+        test.check_baselines_are_kept()
         test.skip_days(self.days)
 
     def begin(self, test, processes, is_majority):
@@ -147,6 +145,7 @@ class WrongClocks:
             test.clocks.skip(self.lasts)
             test.wait_for_time(wrong, self.error)
         if self.error > YEAR:
+            eventually("`agent health` to fail", lambda: error_of(cluster.agent_health))
             return test.check_admins_are_rejected()
         if AGENT not in self.processes:
             test.check_agent_names_the_clock()

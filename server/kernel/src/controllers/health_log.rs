@@ -131,13 +131,15 @@ async fn log_readiness(node: &Node) {
         sleep(TICK).await;
         let readiness = node.check_ready().map_err(|refusal| refusal.message);
         grace = if readiness.is_ok() { Duration::ZERO } else { grace.saturating_sub(TICK) };
-        if !grace.is_zero() || logged.as_ref() == Some(&readiness) {
+        // A reason may contain the current time, which is no change.
+        let kind = readiness.as_ref().err().map(|reason| reason.replace(|c: char| c.is_ascii_digit(), ""));
+        if !grace.is_zero() || logged.as_ref() == Some(&kind) {
             continue;
         }
         match &readiness {
             Ok(()) => tracing::info!("this node is ready"),
             Err(reason) => tracing::warn!(reason, "this node is not ready"),
         }
-        logged = Some(readiness);
+        logged = Some(kind);
     }
 }

@@ -128,13 +128,13 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
             // A node that is starting can also make others unhealthy, if it is the one that signs for them.
             let has_starting_node = |status: &ClusterStatus| status.nodes.iter().any(|node| node.starting);
             let status = poll_while_starting(context.timeout(), fetch, has_starting_node).await?;
-            context.print_message(&status, status_text)?;
-            // The cluster's time advances only with a leader.
+            // This comes first, because wrong clocks cause other warnings. The cluster's time advances only with a leader.
             status
                 .cluster_time
                 .iter()
                 .filter(|_| status.leader != 0)
                 .for_each(cli_common::cluster_time::warn_if_skewed);
+            context.print_message(&status, status_text)?;
             check_healthy(&status)
         }
         ClusterCommand::Token(command) => join_tokens::run(command, context).await,

@@ -43,8 +43,14 @@ pub(crate) async fn run(args: DoctorArgs, context: &Context) -> Result<(), Failu
     };
     let mut report = Report::default();
     match &metrics {
-        Some(Ok(metrics)) => node::check_node(metrics, server::belongs_to_a_cluster(&config.data_dir), &mut report),
-        Some(Err(error)) => report.fail("node", format!("cannot read its metrics: {error}"), "check `health.listen`"),
+        Some(Ok(metrics)) => {
+            node::check_node(metrics, &config.data_dir, server::belongs_to_a_cluster(&config.data_dir), &mut report)
+        }
+        Some(Err(error)) => report.fail(
+            "node",
+            format!("cannot read its metrics: {error}"),
+            "pass the node's `--config`, or its flags, and check `health.listen`",
+        ),
         None => node::check_stopped_node(&config.data_dir, &mut report),
     }
     let metrics = metrics.and_then(Result::ok);

@@ -15,7 +15,7 @@ const SEE_STATUS: &str = "`chancery cluster status` shows the cause";
 const RESTORE_QUORUM: &str = "start and unseal the other voters, and check that this node reaches their peer ports";
 const SYNCHRONIZE_CLOCK: &str = "synchronize this host's clock with NTP";
 
-pub(super) fn check_node(metrics: &Metrics, belongs_to_a_cluster: bool, report: &mut Report) {
+pub(super) fn check_node(metrics: &Metrics, data_dir: &Path, belongs_to_a_cluster: bool, report: &mut Report) {
     let lacks_leader = metrics.value("raft_has_leader") == Some(0.0);
     if metrics.is_set("ready") && lacks_leader {
         report.fail("node", "has no leader, and serves only until its lease expires", RESTORE_QUORUM);
@@ -26,8 +26,9 @@ pub(super) fn check_node(metrics: &Metrics, belongs_to_a_cluster: bool, report: 
     } else if !belongs_to_a_cluster {
         report.warn("node", "belongs to no cluster", "run `chancery init`, or start it with a join token");
     } else {
+        let unseal = format!("chancery seal unseal --socket {}", data_dir.join("admin.sock").display());
         let fix = if metrics.is_set("sealed") {
-            "chancery seal unseal"
+            &unseal
         } else if metrics.text.lines().any(|line| line.starts_with("chancery_disk_hung{") && line.ends_with(" 1")) {
             "repair the disk, whose path is in the node's log; the node then recovers by itself"
         } else if lacks_leader {
@@ -107,11 +108,7 @@ pub(super) fn check_backups(config: &Config, metrics: Option<&Metrics>, now: Tim
     }
     let fix = "look for `backup` in the leader's log";
     let newest = metrics.value("backup_last_success_timestamp_seconds").filter(|at| *at > 0.0);
-    let newest = newest.map(|at| from_unix_seconds(at as u64));
-    match newest.map(|at| now.since(at)) {
-        _ if newest > Some(now.after(limits::CLOCK_SKEW_MAX)) => {
-            report.fail("backups", format!("the newest in {destination} is dated in the future"), SYNCHRONIZE_CLOCK);
-        }
+    match newest.map(|at| now.since(from_unix_seconds(at as u64))) {
         Some(age) if metrics.is_set("backup_failing") => {
             report.fail("backups", format!("the latest attempt failed; the newest in {destination} is {age} old"), fix);
         }
@@ -162,11 +159,14 @@ pub(super) fn check_expiry(metrics: Option<&Metrics>, now: Time, report: &mut Re
         // The metrics port has no authentication, so it does not name these.
         let fix = match kind {
             "operator" | "agent" | "secret_id" | "fixed_token" | "kmip_certificate" => {
-                "`chancery cluster status` names it, and the fix"
+                "run `chancery cluster status`, which names the credential and how to renew it"
             }
             _ => "renew it as docs/runbooks/README.md#chanceryexpiressoon describes",
         };
-        report.problem("expiry", result, detail, fix);
+        // Clocks that are all ahead look the same.
+        let condition =
+            if at <= now { format!("correct the clocks if the time is not {now}; otherwise ") } else { String::new() };
+        report.problem("expiry", result, detail, &format!("{condition}{fix}"));
     }
     report.otherwise_ok("expiry", "no certificate or credential expires soon");
 }
@@ -203,7 +203,7 @@ mod tests {
         let metrics = Metrics { text, readiness: "REASON".to_owned() };
         let mut report = Report::default();
         let now = from_unix_seconds(1_000_000);
-        check_node(&metrics, true, &mut report);
+        check_node(&metrics, &config.data_dir, true, &mut report);
         check_clock(Some(&metrics), now, false, &mut report);
         check_backups(&config, Some(&metrics), now, &mut report);
         check_sites(Some(&metrics), &mut report);
@@ -254,7 +254,7 @@ mod tests {
             WARN  expiry   last_admin expires in 1d
                            fix: renew it as docs/runbooks/README.md#chanceryexpiressoon describes
             FAIL  expiry   certificate_issuer corp expired 1h ago
-                           fix: renew it as docs/runbooks/README.md#chanceryexpiressoon describes
+                           fix: correct the clocks if the time is not 1970-01-12T13:46:40Z; otherwise renew it as docs/runbooks/README.md#chanceryexpiressoon describes
             Next step: look for `backup` in the leader's log"#]],
         );
     }
@@ -268,8 +268,7 @@ mod tests {
                                fix: follow the row for this reason in docs/runbooks/README.md#chancerynodenotready
                 FAIL  clock    this host's clock shows 1970-01-12T13:46:40Z, which is 1d behind the cluster's time
                                fix: synchronize this host's clock with NTP, or if it is right, the other voters' clocks
-                FAIL  backups  the newest in /backups is dated in the future
-                               fix: synchronize this host's clock with NTP
+                ok    backups  the newest in /backups is 0ms old
                 skip  sites    not known until the node has caught up
                 ok    expiry   no certificate or credential expires soon
                 Next step: synchronize this host's clock with NTP, or if it is right, the other voters' clocks"#]],
@@ -286,13 +285,18 @@ mod tests {
     #[test]
     fn next_step_of_an_unready_node_follows_its_cause() {
         for (text, step) in [
-            ("chancery_sealed 1\nchancery_raft_has_leader 0", "chancery seal unseal"),
+            ("chancery_sealed 1\nchancery_raft_has_leader 0", "chancery seal unseal --socket /data/admin.sock"),
             ("chancery_disk_hung{disk=\"raft\"} 1\nchancery_raft_has_leader 0", "repair the disk"),
             ("chancery_raft_has_leader 0", RESTORE_QUORUM),
             ("chancery_ready 1\nchancery_raft_has_leader 0", RESTORE_QUORUM),
         ] {
             let mut report = Report::default();
-            check_node(&Metrics { text: text.to_owned(), readiness: String::new() }, true, &mut report);
+            check_node(
+                &Metrics { text: text.to_owned(), readiness: String::new() },
+                Path::new("/data"),
+                true,
+                &mut report,
+            );
             assert!(report.next_step().unwrap().starts_with(step), "{text}");
         }
     }
@@ -380,13 +384,13 @@ mod tests {
         check(
             "sealed 1",
             &expect_test::expect![[r#"
-            FAIL  node     not ready: REASON
-                           fix: chancery seal unseal
-            skip  clock    needs an unsealed node
-            skip  backups  needs an unsealed node
-            skip  sites    needs an unsealed node
-            skip  expiry   needs an unsealed node
-            Next step: chancery seal unseal"#]],
+                FAIL  node     not ready: REASON
+                               fix: chancery seal unseal --socket /data/admin.sock
+                skip  clock    needs an unsealed node
+                skip  backups  needs an unsealed node
+                skip  sites    needs an unsealed node
+                skip  expiry   needs an unsealed node
+                Next step: chancery seal unseal --socket /data/admin.sock"#]],
         );
     }
 }

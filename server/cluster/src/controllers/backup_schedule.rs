@@ -15,7 +15,7 @@ use kernel::node::unsealed::UnsealedNode;
 use parking_lot::Mutex;
 use proto::member::v1::BackupCheck;
 use state::State;
-use types::{Action, Moment, Principal, Reason, Refusal};
+use types::{Action, Millis, Moment, Principal, Reason, Refusal};
 
 use super::backup_retention::{self, Pruner, list_names};
 use super::protected_index::DestinationVerified;
@@ -35,6 +35,8 @@ use crate::status::LastBackupCheck;
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// How often to read it otherwise, and the shortest time between two attempts at a backup.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Smaller steps of the clocks seldom start a pass.
+const STEP_RESOLUTION: Millis = Millis::from_secs(60);
 /// How often to compare the end of the log with the state. A busy leader moves both in between.
 const LOG_END_ATTEMPTS_MAX: usize = 5;
 
@@ -80,7 +82,9 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     // A change of any of these starts a pass.
     let conditions = || {
         let is_failing = unsealed.protection.destination_status().failure.is_some();
-        (is_leading(&unsealed), is_failing)
+        // A step of the clocks changes the age of the newest backup.
+        let now = unsealed.state().now();
+        (is_leading(&unsealed), is_failing, now.wall.0.abs_diff(now.running.0) / STEP_RESOLUTION.0)
     };
     let work = async {
         super::wait_for_admission(&unsealed).await;

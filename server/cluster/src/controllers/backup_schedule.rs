@@ -15,6 +15,7 @@ use kernel::node::unsealed::UnsealedNode;
 use parking_lot::Mutex;
 use proto::member::v1::BackupCheck;
 use state::State;
+use types::limits::CLOCK_SKEW_MAX;
 use types::{Action, Millis, Moment, Principal, Reason, Refusal};
 
 use super::backup_retention::{self, Pruner, list_names};
@@ -336,9 +337,10 @@ async fn create_backup(
     task.await.map_err(|error| internal(&error))?
 }
 
-/// Returns the moment of the latest scheduled backup. Running time never goes back, so a manifest that is ahead of it
-/// is ignored.
+/// Returns the moment of the latest scheduled backup. One that is dated in the future is ignored, because it would
+/// delay the next.
 fn newest_scheduled(own: &[Backup], now: Moment) -> Option<Moment> {
-    let newest = own.iter().rfind(|backup| backup.is_scheduled && backup.created.running <= now.running);
+    let is_past = |at: Moment| at.running <= now.running && at.wall <= now.wall.after(CLOCK_SKEW_MAX);
+    let newest = own.iter().rfind(|backup| backup.is_scheduled && is_past(backup.created));
     newest.map(|backup| backup.created)
 }
